@@ -16,22 +16,23 @@ from rich.text import Text
 
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
+from tests.torture.options import Options
+from tests.torture.run import WORKLOADS, torture, workload_of
+from tests.torture.schedule import KINDS
 
 LINE_INTERVAL = 10.0  # seconds between two lines of progress where there is no terminal
 
 EPILOG = """\
 Starts nodes (`manage.py raft run`, each with a database of its own) and client processes, and strikes them with the
 faults of --list-faults, alone and together, after a schedule drawn from the seed. At the end all is healed, and it is
-checked that no acknowledged command was lost, none applied twice, all databases are equal, every node that must stop
-did and no other, and what the clients saw is linearizable.
+checked that all databases and logs are equal, that every node that must stop did and no other, and that the workload
+found none of its promises broken.
 
---workload orm: the clients are applications beside the nodes, which use the ORM on raftlog.backends.sqlite3 (transfers
-in atomic(), get_or_create(), bulk_create(), deletes). Money must be conserved at every read, every committed
-transaction be there once, and some serial order explain all that was read. No read may be stale, keys
-must be in order, and transactions that begin with BEGIN IMMEDIATE must neither overlap nor conflict without a fault.
+workloads:
+{workloads}
 
---engine postgresql: the same at READ COMMITTED, with select_for_update() and advisory locks, on the server that PGHOST
-and PGPORT name. No advisory lock may have two holders whose connections both work. The network is one of proxies.
+--engine postgresql: the workload orm at READ COMMITTED, with select_for_update() and advisory locks, on the server that
+PGHOST and PGPORT name. No advisory lock may have two holders whose connections both work. It uses proxies as network.
 
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).
@@ -74,21 +75,20 @@ def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="python -m tests.torture",
         description="Real nodes under real faults.",
-        epilog=EPILOG,
+        epilog=EPILOG.format(workloads="\n".join(f"  {name:<14}{each.__doc__}" for name, each in WORKLOADS.items())),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     made.add_argument("--minutes", type=float, default=2.0, help="how long faults strike (default 2)")
     made.add_argument("--nodes", type=int, default=5, help="how many nodes (default 5)")
     made.add_argument("--seed", type=int, help="of the schedule (default: a fresh one; it is printed)")
     made.add_argument("--network", choices=("auto", "netns", "proxy"), default="auto", help="how pairs are cut")
-    made.add_argument("--workload", choices=("commands", "orm"), default="commands", help="what clients do")
+    made.add_argument("--workload", choices=WORKLOADS, default="commands", help="what clients do")
     made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="with --workload orm")
-    made.add_argument(
-        "--mutation", default="", help="a bug, with --workload orm, that must be found; see --list-mutations"
-    )
+    made.add_argument("--mutation", default="", help="a bug that must be found; see --list-mutations")
+    made.add_argument("--leases", action="store_true", help="with RAFTLOG['READ_LEASE']")
     made.add_argument("--tls", action="store_true", help="use wss:// between the nodes (requires netns)")
-    made.add_argument("--list-mutations", action="store_true", help="name the bugs and end")
-    made.add_argument("--faults", metavar="NAME,…", help="only these (default: all)")
+    made.add_argument("--list-mutations", action="store_true", help="name the bugs and their workloads, and end")
+    made.add_argument("--faults", metavar="NAME,…", help="only these (default: all that suit the workload)")
     made.add_argument("--list-faults", action="store_true", help="name the faults and end")
     made.add_argument("--clients", type=int, default=4, help="client processes (default 4)")
     made.add_argument("--threads", type=int, default=3, help="threads in each of them (default 3)")
@@ -100,26 +100,16 @@ def parser() -> argparse.ArgumentParser:
 
 def main(arguments: list[str] | None = None) -> int:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.torture.torture_site.settings")
-    from tests.torture.run import Options, torture
-    from tests.torture.schedule import KINDS, kinds_for
-    from tests.torture.torture_site.mutations import MUTATIONS
-
     made = parser()
     given = made.parse_args(arguments)
     if given.list_faults:
         sys.stdout.write("".join(f"{kind.name:<20} {kind.title}\n" for kind in KINDS))
         return 0
     if given.list_mutations:
-        sys.stdout.write("".join(f"{name:<30} {function.__doc__}\n" for name, function in MUTATIONS.items()))
+        sys.stdout.write("".join(f"{bug:<30} {name}\n" for name, each in WORKLOADS.items() for bug in each.mutations))
         return 0
-    if given.mutation and (given.workload != "orm" or given.mutation not in MUTATIONS):
-        made.error("--mutation: one of --list-mutations, with --workload orm")
-    if given.engine != "sqlite" and (given.workload != "orm" or given.mutation or given.network == "netns"):
-        made.error("--engine postgresql needs --workload orm, and works neither with --mutation nor with netns")
-    kinds = tuple(given.faults.split(",")) if given.faults else kinds_for(given.engine)
-    unknown = [name for name in kinds if name not in kinds_for(given.engine)]
-    if unknown:
-        made.error(f"--faults: {', '.join(unknown)} not known; see --list-faults")
+    if given.engine != "sqlite" and (given.workload != "orm" or given.network == "netns"):
+        made.error("--engine postgresql needs --workload orm, and does not work with netns")
     if given.minutes <= 0 or not 1 <= given.nodes <= 9 or given.clients < 1 or given.threads < 1:
         made.error("--minutes, --clients and --threads must be positive, --nodes from 1 to 9")
     options = Options(
@@ -129,13 +119,19 @@ def main(arguments: list[str] | None = None) -> int:
         network=given.network if given.engine == "sqlite" else "proxy",
         clients=given.clients,
         threads=given.threads,
-        kinds=kinds,
+        kinds=tuple(given.faults.split(",")) if given.faults else (),
         workload=given.workload,
         engine=given.engine,
         tls=given.tls,
+        leases=given.leases,
         mutation=given.mutation,
         directory=given.directory,
     )
+    workload = workload_of(options)
+    if options.mutation and options.mutation not in workload.mutations:
+        made.error(f"--mutation: this workload has {', '.join(workload.mutations) or 'none'}; see --list-mutations")
+    if unknown := [name for name in options.kinds if name not in workload.kinds]:
+        made.error(f"--faults: {', '.join(unknown)} not known to this workload; it has {', '.join(workload.kinds)}")
     # SIGTERM must end what was started, too: as an exception, like Ctrl-C.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     try:

@@ -2,59 +2,63 @@
 
 from __future__ import annotations
 
-import os
 import random
 import signal
 import subprocess
 import sys
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
 from raftlog.runtime import clock
-from raftlog.testing.processes import LAUNCHER, NodeProcess, ProcessCluster
-from tests.torture.asking import NodeAddress, Work
-from tests.torture.orm_client import LINGER, OrmWork
+from raftlog.testing.processes import NodeProcess, ending_with_caller
+from tests.torture.orm_client import LINGER
 
 STOP_TIMEOUT = 60.0  # seconds, more than Work.give_up, because a call may last that long
 HOLDER_WITHIN = 3.0  # seconds that a fault waits for a holder of the write lock
 
 
+class Launch(NamedTuple):
+    """A client process on the host of `node`. It runs `module`, which gets `work` from client_main()."""
+
+    node: NodeProcess
+    module: str
+    work: msgspec.Struct
+    environment: Mapping[str, str] = {}  # in addition to the node's
+
+
 class Clients:
     """Keeps `count` client processes running. Each process has a new name, also if it replaces a killed one."""
 
-    def __init__(
-        self, cluster: ProcessCluster, directory: Path, count: int, threads: int, seed: int, *, orm: bool = False
-    ) -> None:
-        """With `orm`, each client is an application with the ORM beside one node. Otherwise it proposes commands."""
-        self._cluster = cluster
-        self._orm = orm
+    def __init__(self, directory: Path, count: int, launch: Callable[[str, int], Launch], prefix: str = "c") -> None:
+        """`launch` is called with the name of a new process and its slot, which is below `count`."""
         self.directory = directory
-        self._count = count
-        self._threads = threads
-        self._seed = seed
+        self._launch = launch
+        self._prefix = prefix
+        self._slots = [""] * count  # the newest client of each
         # Client -> its process. _start_one() adds, and _end() removes.
         self._running: dict[str, subprocess.Popen[bytes]] = {}
         self._beside: dict[str, str] = {}  # client -> the node on its host; also of clients that have ended
         self.started = 0  # processes, with those that have ended
+        self.take_write_lock = False  # whether they answer find_holder()
         directory.mkdir(parents=True, exist_ok=True)
 
     def start(self) -> None:
         """Start those that are missing."""
-        while len(self._running) < self._count:
-            self._start_one()
+        for slot, name in enumerate(self._slots):
+            if name not in self._running:
+                self._start_one(slot)
 
-    def _start_one(self) -> None:
-        names = list(self._cluster.nodes)
-        node = self._cluster[names[self.started % len(names)]]
+    def _start_one(self, slot: int) -> None:
         self.started += 1
-        name = f"c{self.started}"
-        module, work = self._work(name, node)
-        launch = [sys.executable, "-I", "-S", "-c", LAUNCHER, str(os.getpid())]
+        name = self._slots[slot] = f"{self._prefix}{self.started}"
+        node, module, work, environment = self._launch(name, slot)
         with (self.directory / f"{name}.log").open("wb") as output:
             process = subprocess.Popen(
-                [*launch, sys.executable, "-m", module],
-                env=node.environment,
+                ending_with_caller(sys.executable, "-m", module),
+                env={**node.environment, **environment},
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -66,31 +70,11 @@ class Clients:
         self._running[name] = process
         self._beside[name] = node.node_id
 
-    def _work(self, name: str, node: NodeProcess) -> tuple[str, Work | OrmWork]:
-        record = str(self.directory / f"{name}.jsonl")
-        if self._orm:
-            orm_work = OrmWork(name, self._seed, node.node_id, record, threads=self._threads)
-            orm_work.only_skew = "RAFTLOG_TORTURE_MUTATION" in node.environment
-            is_postgresql = "RAFTLOG_TORTURE_POSTGRESQL" in node.environment
-            return f"tests.torture.{'postgresql' if is_postgresql else 'orm'}_client", orm_work
-        work = Work(
-            client=name,
-            seed=self._seed,
-            cluster=node.settings.cluster,
-            secret_keys=[key.decode() for key in node.settings.secret_keys],
-            nodes={n.node_id: NodeAddress(str(n.settings.socket_path), str(n.database)) for n in self._cluster},
-            attached=node.node_id,
-            record=record,
-            threads=self._threads,
-            public=self.started % 2 == 0,
-        )
-        return "tests.torture.client", work
-
     def find_holder(self) -> tuple[str, str]:
         """Ask the next holder of the write lock to linger. Returns it and its node, or ("", "") if there is none."""
         request, until = self.directory / LINGER, clock.monotonic() + HOLDER_WITHIN
         request.touch()
-        while self._orm and request.exists() and clock.monotonic() < until:
+        while self.take_write_lock and request.exists() and clock.monotonic() < until:
             clock.sleep(0.005)
         request.unlink(missing_ok=True)
         for answer in self.directory.glob(f"*.{LINGER}"):
@@ -99,22 +83,28 @@ class Clients:
                 return answer.stem, self._beside[answer.stem]
         return "", ""
 
+    def any_name(self, rng: random.Random) -> str:
+        return rng.choice(self._slots)
+
     def pause_one(self, rng: random.Random, name: str = "") -> str:
         """Pause this client, or else any, with SIGSTOP. Returns its name."""
-        name = name or rng.choice(sorted(self._running))
-        self._running[name].send_signal(signal.SIGSTOP)
+        name = name or self.any_name(rng)
+        self.send_signal(name, signal.SIGSTOP)
         return name
 
     def resume(self, name: str) -> None:
-        """Resume the client with SIGCONT, if it still runs."""
-        if name in self._running:
-            self._running[name].send_signal(signal.SIGCONT)
+        self.send_signal(name, signal.SIGCONT)
+
+    def send_signal(self, name: str, number: int) -> None:
+        """Send the signal, if the client still runs. Any thread may call this."""
+        if process := self._running.get(name):
+            process.send_signal(number)
 
     def kill_one(self, rng: random.Random) -> str:
         """Kill a client with SIGKILL, and start another one. Returns the killed client's name."""
-        name = rng.choice(sorted(self._running))
+        name = self.any_name(rng)
         self._end(name)
-        self._start_one()
+        self.start()
         return name
 
     def end_beside(self, node_id: str) -> None:
@@ -129,7 +119,7 @@ class Clients:
             if process.poll() is not None:
                 found.append(f"client {name} ended by itself with exit code {process.returncode}:\n{self.output(name)}")
                 self._end(name)
-                self._start_one()
+                self.start()
         return found
 
     def stop(self) -> list[str]:

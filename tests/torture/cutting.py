@@ -1,4 +1,4 @@
-"""A proxy between a node's Unix socket and the clients of a trial, which can cut all their connections."""
+"""A proxy between a node's Unix socket and its clients, which can cut all their connections."""
 
 from __future__ import annotations
 

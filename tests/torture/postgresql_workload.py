@@ -14,8 +14,10 @@ from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.testing.processes import ProcessCluster
 from tests import services
 from tests.backends.postgresql import Replica, connect
+from tests.torture.options import Options
+from tests.torture.recorded import Orm
+from tests.torture.schedule import BY_NAME
 from tests.torture.verify import STABLE_WITHIN
-from tests.torture.workloads import Orm
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
 
@@ -23,23 +25,28 @@ _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AN
 class OrmOnPostgresql(Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    # A copy of a node's directory would not include its database.
+    kinds = tuple(name for name in BY_NAME if name not in ("older_disk", "clone"))
+    mutations = ()
+    client_module = "tests.torture.postgresql_client"
+
+    def __init__(self, cluster: ProcessCluster, options: Options) -> None:
+        super().__init__(cluster, options)
         self._server: dict[str, Any] = services.postgresql("public") | {"OPTIONS": {}}
         self._settings: dict[str, dict[str, Any]] = {}  # by node
 
-    def before_start(self, cluster: ProcessCluster) -> None:
+    def before_start(self) -> None:
         with connect(self._server) as admin:
-            for node in cluster:
+            for node in self.cluster:
                 name = f"raftlog_torture_{os.getpid()}_{node.node_id}"
                 admin.execute(f"CREATE DATABASE {name}")
                 settings = self._server | {"ENGINE": "raftlog.backends.postgresql", "NAME": name}
                 self._settings[node.node_id] = settings
                 node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
 
-    def databases(self, cluster: ProcessCluster) -> dict[str, Path]:
+    def databases(self) -> dict[str, Path]:
         """Copy the rows to SQLite files, which the checks read and which remain after a violation."""
-        files, deadline = super().databases(cluster), clock.monotonic() + STABLE_WITHIN
+        files, deadline = super().databases(), clock.monotonic() + STABLE_WITHIN
         while len({_copy(self._settings[name], path) for name, path in files.items()}) > 1:
             if clock.monotonic() > deadline:
                 break  # comparing the files reports it
@@ -56,6 +63,7 @@ class OrmOnPostgresql(Orm):
         return found
 
     def close(self) -> None:
+        super().close()
         with connect(self._server) as admin:
             for settings in self._settings.values():
                 admin.execute(f"DROP DATABASE {settings['NAME']} WITH (FORCE)")

@@ -25,7 +25,7 @@ class Window(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """The result of a run, which run.py and workloads.py fill in. The run has passed if `violations` is empty."""
+    """The result of a run, which run.py and the workload fill in. The run has passed if `violations` is empty."""
 
     command: str
     seed: int
@@ -33,6 +33,8 @@ class Report(msgspec.Struct):
     network: str
     minutes: float
     workload: str = "commands"
+    started_at: float = 0.0  # of the faults, by raftlog.runtime.clock
+    ended_at: float = 0.0
     rounds: int = 0
     client_processes: int = 0
     calls: int = 0
@@ -61,6 +63,7 @@ class Report(msgspec.Struct):
     dependencies: int = 0  # between transactions: one must come before the other in any serial order
     longest_call: float = 0.0  # seconds
     checked: dict[str, dict[str, int]] = {}  # promise -> how many cases of each kind were checked
+    figures: dict[str, int] = {}  # of the other workloads, in place of the counts of calls
     windows: list[Window] = []
     recoveries: list[float] = []  # seconds from the end of a round's faults to the next acknowledged command
     violations: list[str] = []
@@ -84,6 +87,8 @@ class Report(msgspec.Struct):
             f"  {self.command}",
             "",
         ]
+        if self.figures:
+            return [*head, *(f"  {count:>9,} {what}" for what, count in self.figures.items()), ""]
         if self.workload == "orm":
             return [
                 *head,
@@ -117,6 +122,8 @@ class Report(msgspec.Struct):
     def _unavailability(self) -> list[str]:
         total = sum(window.seconds for window in self.windows)
         lines = [f"{len(self.windows)} windows of {WINDOW:g} s or more without an acknowledged command, {total:.1f} s"]
+        if self.figures:  # these clients do not record when each call ended
+            lines = []
         longest = sorted(self.windows, key=lambda window: -window.seconds)[:LISTED]
         for window in sorted(longest, key=lambda window: window.started):
             during = ", ".join(window.faults) or "no fault at the time"
@@ -132,7 +139,7 @@ class Report(msgspec.Struct):
             )
         return [*lines, ""]
 
-    def _verdict(self) -> list[str]:
+    def _calls_checked(self) -> list[str]:
         if self.workload == "orm":
             order = (
                 f"serializable: {'yes' if self.serializable else 'NO'} "
@@ -144,13 +151,14 @@ class Report(msgspec.Struct):
                 f"({self.history_operations:,} operations on {self.history_keys:,} keys)"
             )
         what = "transactions" if self.workload == "orm" else "commands"
+        return [f"acknowledged {what} lost: {self.lost}", f"{what} applied twice: {self.doubled}", order]
+
+    def _verdict(self) -> list[str]:
         lines = [
-            f"acknowledged {what} lost: {self.lost}",
-            f"{what} applied twice: {self.doubled}",
+            *(() if self.figures else self._calls_checked()),
             f"databases equal: {'yes' if self.databases_equal else 'NO'} "
             f"(all tables, at entry {self.applied_index:,} of term {self.last_term:,})",
             f"logs equal: {self.log_entries:,} entries compared on each node",
-            order,
             *(f"{promise}, checked: {_listed(counts)}" for promise, counts in self.checked.items()),
             f"verdict: {self.verdict}",
         ]

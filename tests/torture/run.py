@@ -7,71 +7,51 @@ import signal
 import tempfile
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
 from raftlog.testing.processes import ProcessCluster, leader_of, node_names
 from tests.torture import verify
-from tests.torture.clients import Clients
 from tests.torture.disks import Disks
+from tests.torture.exactly_once import ExactlyOnce
+from tests.torture.feed import Feed
+from tests.torture.locks import Locks
 from tests.torture.machines import Machines
 from tests.torture.nemesis import Nemesis
 from tests.torture.network import Network, make_network
-from tests.torture.records import Records
-from tests.torture.report import Report, unavailability
-from tests.torture.schedule import BY_NAME, Round, Schedule, kinds_for
-from tests.torture.workloads import Commands, Orm, Workload
+from tests.torture.options import Options
+from tests.torture.reads import Reads
+from tests.torture.recorded import Commands, Orm
+from tests.torture.report import Report
+from tests.torture.schedule import Round, Schedule
+from tests.torture.workload import Workload
 
-SETTINGS = "tests.torture.torture_site.settings"
+WORKLOADS: dict[str, type[Workload]] = {
+    "commands": Commands,
+    "orm": Orm,
+    "exactly-once": ExactlyOnce,
+    "feed": Feed,
+    "locks": Locks,
+    "reads": Reads,
+}
 START_TIMEOUT = 120.0  # seconds, for the first leader
 RECOVERY_TIMEOUT = 90.0  # seconds, from the end of all faults of a round to an acknowledged command
 APPLY_TIMEOUT = 180.0  # seconds, at the end, until every node has applied everything
 STOP_TIMEOUT = 30.0  # seconds, at the end, for the nodes to stop as asked
-SHOWN = 10  # broken promises that the clients have noticed
 POLL = 0.05  # seconds
-POLL_RECORDS = 0.25  # seconds
-
-
-@dataclass(frozen=True)
-class Options:
-    minutes: float
-    seed: int
-    nodes: int = 5
-    network: str = "auto"
-    clients: int = 4
-    threads: int = 3
-    kinds: tuple[str, ...] = tuple(BY_NAME)
-    workload: str = "commands"  # or "orm"
-    engine: str = "sqlite"  # or "postgresql", with "orm"
-    tls: bool = False  # wss:// between the nodes
-    mutation: str = ""  # one of torture_site.mutations
-    directory: Path | None = None  # None: a temporary folder, which stays only after a violation
-    election_timeout: float = 0.5
-    segment_bytes: int = 1 << 20
-
-    @property
-    def command(self) -> str:
-        parts = [f"python -m tests.torture --minutes {self.minutes:g} --nodes {self.nodes} --seed {self.seed}"]
-        if self.network != "auto":
-            parts.append(f"--network {self.network}")
-        if (self.clients, self.threads) != (4, 3):
-            parts.append(f"--clients {self.clients} --threads {self.threads}")
-        if self.workload != "commands":
-            parts.append(f"--workload {self.workload}")
-        if self.engine != "sqlite":
-            parts.append(f"--engine {self.engine}")
-        if self.tls:
-            parts.append("--tls")
-        if self.mutation:
-            parts.append(f"--mutation {self.mutation}")
-        if self.kinds != kinds_for(self.engine):
-            parts.append(f"--faults {','.join(self.kinds)}")
-        return " ".join(parts)
+POLL_WORKLOAD = 0.25  # seconds
 
 
 Tell = Callable[[str], None]
+
+
+def workload_of(options: Options) -> type[Workload]:
+    if options.engine == "postgresql":
+        from tests.torture.postgresql_workload import OrmOnPostgresql  # it needs psycopg
+
+        return OrmOnPostgresql
+    return WORKLOADS[options.workload]
 
 
 def torture(options: Options, tell: Tell) -> Report:
@@ -107,11 +87,7 @@ class _Run:
         self._directory = directory
         self._network = network
         self._tell = tell
-        self._workload: Workload = Orm(options.mutation) if options.workload == "orm" else Commands()
-        if options.engine == "postgresql":
-            from tests.torture.postgresql_workload import OrmOnPostgresql  # it needs psycopg
-
-            self._workload = OrmOnPostgresql()
+        workload = workload_of(options)
         names = node_names(options.nodes)
         disks = Disks(directory, names)
         scheme = "wss:" if options.tls else "ws:"
@@ -120,30 +96,22 @@ class _Run:
         self._cluster = ProcessCluster(
             options.nodes,
             directory,
-            settings_module=SETTINGS,
+            settings_module=workload.settings_module,
             options={
                 "CLUSTER": "torture",
                 "MEMBERS": {name: url.replace("ws:", scheme) for name, url in network.members.items()},
                 "ELECTION_TIMEOUT": options.election_timeout,
                 "SEGMENT_BYTES": options.segment_bytes,
-                **self._workload.options,
+                "READ_LEASE": options.leases,
+                **workload.settings,
             },
-            environment=self._workload.environment,
             node_options=network.node_options(),
         )
         for node in self._cluster:
             node.environment |= disks.environment(node.node_id)
-        self._records = Records(directory / "clients")
-        self._clients = Clients(
-            self._cluster,
-            self._records.directory,
-            options.clients,
-            options.threads,
-            options.seed,
-            orm=self._workload.orm,
-        )
         self._machines = Machines(self._cluster, directory)
-        self._nemesis = Nemesis(self._cluster, network, disks, self._machines, self._clients, options.seed)
+        self._workload = workload(self._cluster, options)
+        self._nemesis = Nemesis(self._cluster, network, disks, self._machines, self._workload.clients, options.seed)
         self._report = Report(
             command=options.command,
             seed=options.seed,
@@ -152,23 +120,22 @@ class _Run:
             workload=options.workload,
             minutes=options.minutes,
         )
-        self._next_poll = 0.0  # when _proceed() reads the records again
+        self._next_poll = 0.0  # when _proceed() polls the workload again
         self._round = 0  # the number of the present round, for the line of progress
 
     def run(self) -> Report:
         try:
             self._start()
-            started_at = clock.monotonic()
+            self._report.started_at = clock.monotonic()
             try:
-                self._rounds(started_at + self._options.minutes * 60)
+                self._rounds(self._report.started_at + self._options.minutes * 60)
             finally:
                 self._heal()
-            ended_at = clock.monotonic()
+            self._report.ended_at = clock.monotonic()
             self._finish()
-            self._judge(started_at, ended_at)
+            self._judge()
             self._stop()
         finally:
-            self._clients.close()
             self._machines.close()
             self._cluster.close()
             self._workload.close()
@@ -178,7 +145,7 @@ class _Run:
         for node in self._cluster if self._options.tls else ():
             node.manage("raft", "certificates")
         self._tell("making databases")
-        self._workload.before_start(self._cluster)
+        self._workload.before_start()
         for node in self._cluster:
             node.command = [*self._network.command_prefix(node.node_id), *node.command]
         self._tell(f"starting {self._options.nodes} nodes")
@@ -191,15 +158,14 @@ class _Run:
         if len(self._cluster.running) < len(self._cluster):
             raise RaftlogError(f"a node did not start:\n{self._cluster.describe(statuses)}")
         self._tell("preparing the workload")
-        self._workload.after_start(self._cluster)
-        self._clients.start()
+        self._workload.start()
         self._await_progress(clock.monotonic(), START_TIMEOUT)
 
     # Faults
 
     def _rounds(self, end: float) -> None:
-        for round in Schedule(self._options.seed, self._options.nodes, self._options.kinds):
-            if clock.monotonic() >= end:
+        for round in Schedule(self._options.seed, self._options.nodes, self._options.kinds or self._workload.kinds):
+            if clock.monotonic() >= end and self._workload.is_finished():
                 return
             self._report.rounds = self._round = round.number
             self._one_round(round)
@@ -211,7 +177,7 @@ class _Run:
                     f"({names}) had ended:\n{self._cluster.describe(self._cluster.statuses())}"
                 )
                 return
-            self._report.recoveries.append(round_to_ms(self._first_acknowledged_after(healed_at) - healed_at))
+            self._report.recoveries.append(round_to_ms(clock.monotonic() - healed_at))
             self._wait(clock.monotonic() + round.calm)
 
     def _one_round(self, round: Round) -> None:
@@ -221,7 +187,7 @@ class _Run:
             self._nemesis.strike(fault)
         while self._nemesis.active:
             self._proceed()
-        self._nemesis.await_stops(self._proceed, lambda since: self._records.last_acknowledged() > since + 5.0)
+        self._nemesis.await_stops(self._proceed, lambda since: self._workload.last_acknowledged() > since + 5.0)
         self._await_whole()
 
     def _await_whole(self) -> None:
@@ -234,32 +200,25 @@ class _Run:
             self._proceed()
 
     def _proceed(self) -> None:
-        """Called often while the run waits. It ends faults, reads the clients' records, and shows the progress."""
+        """Called often while the run waits. It ends faults, polls the workload, and shows the progress."""
         self._nemesis.tick()
         if clock.monotonic() >= self._next_poll:
-            self._records.poll()
-            self._next_poll = clock.monotonic() + POLL_RECORDS
+            self._workload.poll()
+            self._next_poll = clock.monotonic() + POLL_WORKLOAD
             self._tell(self._progress())
         clock.sleep(POLL)
 
     def _progress(self) -> str:
-        records = self._records
         faults = ", ".join(map(str, self._nemesis.active)) or "calm"
-        violations = len(self._nemesis.found) + len(records.broken) + len(self._report.violations)
-        return (
-            f"round {self._round}: {len(records.acknowledged):,} commands, {records.reads:,} reads, "
-            f"{records.unanswered} open or unknown, {violations} violations | {faults}"
-        )
+        violations = len(self._nemesis.found) + len(self._report.violations)
+        return f"round {self._round}: {self._workload.progress()}, {violations} violations | {faults}"
 
     def _await_progress(self, since: float, timeout: float) -> bool:
-        while self._records.last_acknowledged() <= since:
+        while self._workload.last_acknowledged() <= since:
             if clock.monotonic() >= since + timeout:
                 return False
             self._proceed()
         return True
-
-    def _first_acknowledged_after(self, moment: float) -> float:
-        return min(at for at in reversed(self._records.acknowledged) if at > moment)
 
     # The end
 
@@ -272,8 +231,7 @@ class _Run:
     def _finish(self) -> None:
         report = self._report
         self._tell("waiting for the clients to finish their calls")
-        report.violations += self._clients.stop()
-        self._records.poll()
+        report.violations += self._workload.stop()
         self._tell("waiting until every node has applied everything")
         try:
             self._cluster.wait_all_applied(APPLY_TIMEOUT)
@@ -285,27 +243,18 @@ class _Run:
         leader = [status for status in self._cluster.statuses().values() if status]
         report.last_term = max((status["current_term"] for status in leader), default=0)
 
-    def _judge(self, started_at: float, ended_at: float) -> None:
-        report, records, nemesis = self._report, self._records, self._nemesis
-        databases = self._workload.databases(self._cluster)
+    def _judge(self) -> None:
+        report, nemesis = self._report, self._nemesis
+        databases = self._workload.databases()
         self._tell("comparing the databases")
         differences, report.applied_index = verify.compare_databases(databases)
         report.databases_equal = not differences
         self._tell("checking the histories")
-        report.without_effect, report.unknown, report.reads = records.ends["nothing"], records.unanswered, records.reads
-        judged = self._workload.judge(report, records, databases, self._directory, nemesis.strikes)
-        seen = records.broken[:SHOWN]
-        if len(records.broken) > SHOWN:
-            seen.append(f"clients saw {len(records.broken) - SHOWN} more like these")
-        report.violations += [*nemesis.found, *seen, *differences, *judged]
-        report.minutes = round((ended_at - started_at) / 60, 2)
-        report.client_processes = self._clients.started
-        report.calls = len(records.calls)
-        report.refused = records.ends["refused"]
-        report.retried = sum(1 for call in records.calls if call.ended is not None and call.ended.attempts > 1)
+        report.violations += [*nemesis.found, *differences, *self._workload.judge(report, databases, nemesis.strikes)]
+        report.minutes = round((report.ended_at - report.started_at) / 60, 2)
+        report.client_processes = self._workload.clients.started
         report.faults = dict(Counter(strike.kind for strike in nemesis.strikes))
         report.node_restarts = nemesis.restarts
-        report.windows = unavailability(records.acknowledged, started_at, ended_at, nemesis.strikes)
 
     def _stop(self) -> None:
         """End the nodes as asked, and compare what they leave on disk."""

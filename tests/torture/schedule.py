@@ -66,11 +66,6 @@ KINDS: Final = (
 BY_NAME: Final = {kind.name: kind for kind in KINDS}
 
 
-def kinds_for(engine: str) -> tuple[str, ...]:
-    """A copy of a node's directory would not include its PostgreSQL database."""
-    return tuple(name for name in BY_NAME if engine == "sqlite" or name not in ("older_disk", "clone"))
-
-
 @dataclass(frozen=True, slots=True)
 class Fault:
     """A planned fault. `starts` counts from the beginning of the round, in seconds. `draw` decides the victims."""

@@ -17,6 +17,7 @@ from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
 from raftlog.testing.processes import free_ports
 from raftlog.transport.handshake import Hello
+from tests import services
 from tests.torture import __main__ as command_line
 from tests.torture import asking, records
 from tests.torture.asking import Nodes, RawAsker, Session, Work
@@ -133,12 +134,13 @@ with socket.create_connection((sys.argv[1], 8000), timeout=float(sys.argv[2])) a
 """
 
 
+@pytest.mark.system
 def test_namespaces_lose_what_is_cut_and_leave_nothing_behind():
     before = os.listdir("/sys/class/net")
     try:
         network = NamespaceNetwork(["a", "b", "c"])
     except NetworkUnavailable as error:
-        pytest.skip(str(error))
+        services.missing(str(error))
 
     def asks(timeout):
         address = network.members["b"].split("/")[2].split(":")[0]

@@ -9,6 +9,7 @@ from raftlog.backends.sqlite3.entry import SqliteEntry
 from raftlog.state_machine.transactions.entry import TransactionEntry
 from tests.torture import orm_verify
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
+from tests.torture.recorded import Orm
 from tests.torture.records import APPLIED, NOTHING, UNANSWERED, Call, Called, Ended
 from tests.torture.torture_site.mutations import MUTATIONS
 
@@ -163,7 +164,7 @@ def test_a_broken_promise_is_told(tmp_path, calls, statements, problem):
     assert any(re.search(problem, found) for found in judgement.problems), judgement.problems
 
 
-@pytest.mark.parametrize("name", MUTATIONS)
+@pytest.mark.parametrize("name", Orm.mutations)
 def test_every_mutation_replaces_the_certification(name, monkeypatch):
     monkeypatch.setattr(TransactionEntry, "certify", TransactionEntry.certify)  # put back afterwards
     monkeypatch.setattr(SqliteEntry, "_old_image", SqliteEntry._old_image)

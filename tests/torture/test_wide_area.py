@@ -44,7 +44,7 @@ def test_a_long_message_is_lost_more_often_since_each_segment_may_be_lost() -> N
     assert 1100 <= large <= 1450  # 1 - 0.99 ** 100 = 0.63
 
 
-@pytest.mark.processes
+@pytest.mark.long("scenarios")
 def test_the_default_settings_work_with_150_ms_between_nodes(tmp_path, settings) -> None:
     """No other node is elected while the leader lives. After its death, another one is."""
     names = node_names(3)

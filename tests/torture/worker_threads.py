@@ -6,6 +6,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -14,6 +15,7 @@ from raftlog.runtime import clock
 from tests.torture.records import Broken, Recorder
 
 Work = TypeVar("Work")
+ACKNOWLEDGED = "acknowledged"
 
 
 def run_threads(
@@ -43,6 +45,13 @@ def run_threads(
         if recorder is not None:
             recorder.write(Broken(clock.monotonic(), f"the client itself failed: {errors[0]!r}"))
         raise errors[0]
+
+
+def note_acknowledged(directory: str) -> None:
+    """Tell the run that the cluster has just acknowledged a write. All clients overwrite one number of fixed width."""
+    file = os.open(Path(directory, ACKNOWLEDGED), os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"%020.6f" % clock.monotonic())
+    os.close(file)
 
 
 def client_main(kind: type[Work], run: Callable[[Work, Callable[[], bool]], None]) -> None:

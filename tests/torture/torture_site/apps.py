@@ -12,6 +12,6 @@ class TortureConfig(AppConfig):
 
     def ready(self) -> None:
         if name := os.environ.get("RAFTLOG_TORTURE_MUTATION"):
-            from tests.torture.torture_site.mutations import MUTATIONS, OF_THE_FEED
+            from tests.torture.torture_site.mutations import MUTATIONS
 
-            (MUTATIONS | OF_THE_FEED)[name]()
+            MUTATIONS[name]()

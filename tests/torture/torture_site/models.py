@@ -1,4 +1,4 @@
-"""The tables of torture runs and trials.
+"""The tables of torture runs.
 
 Commands change a map, names that are given once, and notes that refer to the map. A ledger lists every applied command.
 
@@ -129,7 +129,7 @@ class Marker(models.Model):
 
 
 class Counter(models.Model):
-    """Counts the jobs of the trial exactly_once."""
+    """Counts the jobs of the workload exactly-once."""
 
     name = models.CharField(primary_key=True, max_length=20)
     value = models.BigIntegerField(default=0)
@@ -139,7 +139,7 @@ class Counter(models.Model):
 
 
 class Done(models.Model):
-    """A job was done. The name is not unique, because the trial must find a job that was done twice."""
+    """A job was done. The name is not unique, because the run must find a job that was done twice."""
 
     job = models.CharField(max_length=40, db_index=True)
     number = models.BigIntegerField()  # the value of the counter at that time

@@ -1,4 +1,4 @@
-"""Planted bugs, each of which a torture run or a trial must find.
+"""Planted bugs, each of which a torture run must find.
 
 RAFTLOG_TORTURE_MUTATION names one of them. apps.py then calls it in every node and application of the run.
 They exchange functions of the code under test; nothing in it knows of them.
@@ -72,9 +72,31 @@ def feed_apart() -> None:
     DatabaseStateMachine._apply_some = feed_afterwards  # type: ignore[method-assign]
 
 
+def local_clock_after() -> None:
+    """Count a lease's time to live from the answer instead of the request."""
+    from raftlog.contrib.locks.lease import Lease
+    from raftlog.runtime import clock
+
+    make, renewed = Lease.__init__, Lease.renewed
+
+    def made(self: Lease, *, sent_at: float, **arguments: Any) -> None:
+        make(self, sent_at=clock.monotonic(), **arguments)
+
+    Lease.__init__ = made
+    Lease.renewed = lambda self, sent_at: renewed(self, clock.monotonic())
+
+
+def no_expiry() -> None:
+    """End a lease only if a renewal fails."""
+    from raftlog.contrib.locks.lease import Lease
+
+    Lease._remaining = lambda self: 0.0 if self._lost else self.ttl
+
+
 MUTATIONS: Final[dict[str, Callable[[], None]]] = {
     "skip-certification-of-reads": skip_certification_of_reads,
     "skip-certification": skip_certification,
+    "feed-apart": feed_apart,
+    "local-clock-after": local_clock_after,
+    "no-expiry": no_expiry,
 }
-# Found by the trial of the change feed, not by torture.
-OF_THE_FEED: Final[dict[str, Callable[[], None]]] = {"feed-apart": feed_apart}

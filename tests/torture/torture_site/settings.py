@@ -1,4 +1,4 @@
-"""Settings of the nodes and clients of torture runs and trials, with faults of disks and clocks on demand.
+"""Settings of the nodes and clients of torture runs, with faults of disks and clocks on demand.
 
 RAFTLOG_ENGINE=raftlog.backends.sqlite3 replicates the writes of plain ORM code too. RAFTLOG_TORTURE_POSTGRESQL has
 the settings of a PostgreSQL database instead, as JSON.

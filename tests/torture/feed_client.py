@@ -1,11 +1,8 @@
-"""The application processes of the trial `feed`, beside one node: a reader of its change feed, or a writer.
-
-    python -m tests.trials._feed_client read FOLDER changes|achanges
-    python -m tests.trials._feed_client write FOLDER SEED
+"""An application process of the workload `feed`: a reader of its host's change feed, or a writer.
 
 A reader keeps a mirror of the tables, built only from the feed. It saves the mirror together with the index, and
-continues there after it was killed. FOLDER/journal has a line for each value, and FOLDER/state.json has the last saved
-state. A writer works until the file FOLDER/stop exists.
+continues there after it was killed. In its directory, `journal` has a line for each value, and `state.json` has the
+last saved state.
 """
 
 from __future__ import annotations
@@ -14,23 +11,31 @@ import asyncio
 import json
 import logging
 import random
-import sys
+import threading
+from collections.abc import Callable
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
 
-import django
+import msgspec
 from django.db import DatabaseError, connection, transaction
 from django.db.models import F
 
 import raftlog
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
+from tests.torture.worker_threads import client_main, note_acknowledged
 
 SAVE_EVERY = 4  # values between two saves, so that a killed reader gets some of them again
 PROGRESS = 0.3  # seconds
 HITS = 5
+
+
+class FeedWork(msgspec.Struct):
+    role: str  # "write", "read" or "read asynchronously"
+    directory: str
+    seed: int = 0
 
 
 def tables() -> dict[str, Any]:
@@ -43,8 +48,8 @@ def tables() -> dict[str, Any]:
 class Mirror:
     """A reader's copy of the tables. take() alone changes it, and saves it from time to time."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         self.models = tables()
         self.index = 0  # of the last value from the feed
         self.resets = 0
@@ -53,10 +58,10 @@ class Mirror:
         self.rows: dict[str, dict[str, Any]] = {table: {} for table in self.models}
         self._unsaved = 0  # values since the last save
         with suppress(FileNotFoundError):
-            saved = json.loads((folder / "state.json").read_text())
+            saved = json.loads((directory / "state.json").read_text())
             self.index, self.resets, self.read_at = saved["index"], saved["resets"], saved["read_at"]
             self.rows = saved["rows"]
-        self._journal = (folder / "journal").open("a", buffering=1)
+        self._journal = (directory / "journal").open("a", buffering=1)
         self._note("start", self.index)
 
     def _note(self, *words: object) -> None:
@@ -109,16 +114,16 @@ class Mirror:
 
     def _save(self) -> None:
         self._unsaved = 0
-        part = self.folder / "state.part"
+        part = self.directory / "state.part"
         saved = {"index": self.index, "resets": self.resets, "read_at": self.read_at, "rows": self.rows}
         part.write_text(json.dumps(saved))
-        part.replace(self.folder / "state.json")
+        part.replace(self.directory / "state.json")
 
 
-def read(folder: Path, how: str) -> None:
-    mirror = Mirror(folder)
+def read(directory: Path, role: str) -> None:
+    mirror = Mirror(directory)
     models = list(mirror.models.values())
-    if how == "changes":
+    if role == "read":
         for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
             mirror.take(value)
         return
@@ -143,17 +148,17 @@ def again(function: Any, *arguments: Any) -> None:
             clock.sleep(0.05)
 
 
-def write(folder: Path, seed: int) -> None:
-    rng = random.Random(seed)
-    count = failures = 0
-    while not (folder / "stop").exists():
+def write(work: FeedWork, stopping: Callable[[], bool]) -> None:
+    rng = random.Random(work.seed)
+    count = 0
+    while not stopping():
         count += 1
         try:
-            one_write(rng, f"{seed}-{count}")
+            one_write(rng, f"{work.seed}-{count}")
         except (DatabaseError, RaftlogError):  # conflicts and killed leaders are expected here
-            failures += 1
             clock.sleep(0.02)
-    (folder / "written.json").write_text(json.dumps({"writes": count, "failures": failures}))
+        else:
+            note_acknowledged(work.directory)
 
 
 def one_write(rng: random.Random, reference: str) -> None:
@@ -184,11 +189,16 @@ def one_write(rng: random.Random, reference: str) -> None:
         change.propose(reference=reference, action=action, key=f"k{rng.randrange(8)}", argument=argument)
 
 
-if __name__ == "__main__":
-    django.setup()
+def run(work: FeedWork, stopping: Callable[[], bool]) -> None:
+    if work.role == "write":
+        write(work, stopping)
+        return
     logging.getLogger("raftlog.feed").setLevel(logging.WARNING)
-    what, where, argument = sys.argv[1:]
-    if what == "read":
-        read(Path(where), argument)
-    else:
-        write(Path(where), int(argument))
+    reader = threading.Thread(target=read, args=(Path(work.directory), work.role), daemon=True)  # it never returns
+    reader.start()
+    while reader.is_alive() and not stopping():
+        reader.join(0.1)
+
+
+if __name__ == "__main__":
+    client_main(FeedWork, run)

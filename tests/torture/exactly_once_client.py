@@ -1,7 +1,6 @@
-"""One application process of the trial exactly_once, which starts it and reads its journal.
+"""An application process of the workload `exactly-once`.
 
-`python -m tests.trials._once_client` gets an OnceWork as JSON on stdin. It repeats each job until it has an answer, and
-writes the answer into the journal. The trial kills the process, and starts another one with the same journal. That one
+It repeats each job until it has an answer, and writes the answer into its journal. A process that replaces a killed one
 does all jobs without an answer, even if some of them were done.
 """
 
@@ -16,7 +15,7 @@ from typing import Final
 import msgspec
 
 from raftlog.runtime import clock
-from tests.torture.worker_threads import client_main, run_threads
+from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 
 PAUSE: Final = 0.1  # seconds, after an attempt without an answer
 
@@ -27,7 +26,7 @@ class OnceWork(msgspec.Struct):
     jobs: list[str]
     journal: str  # the path of the file
     seed: int  # of the jobs' order and of the pauses
-    keyed: bool = True  # False: without idempotency keys, which is the trial's planted bug
+    keyed: bool = True  # False: without idempotency keys, which is the planted bug
     threads: int = 2
     think: float = 0.1  # seconds between two jobs, on average
 
@@ -95,13 +94,14 @@ def work_on(jobs: list[str], work: OnceWork, journal: Journal, rng: random.Rando
                 clock.sleep(PAUSE * rng.uniform(0.2, 1.8))
             else:
                 journal.write("=", job, str(number))
+                note_acknowledged(os.path.dirname(work.journal))
                 break
         clock.sleep(work.think * rng.uniform(0.2, 1.8))
     connection.close()
 
 
 def run(work: OnceWork, stopping: Callable[[], bool]) -> None:
-    """Do all jobs that have no answer yet. The end of stdin, which stops other clients, does not stop this one."""
+    """Do all jobs that have no answer yet. Then wait, because a client that ends by itself counts as failed."""
     path = Path(work.journal)
     done = answered(path)
     journal = Journal(path)
@@ -113,6 +113,8 @@ def run(work: OnceWork, stopping: Callable[[], bool]) -> None:
         return lambda stopping: work_on(jobs[number :: work.threads], work, journal, rng)
 
     run_threads([share(number) for number in range(work.threads)], lambda: False)
+    while not stopping():
+        clock.sleep(PAUSE)
 
 
 if __name__ == "__main__":

@@ -1,37 +1,11 @@
-"""A small run of the trial `exactly-once` passes. The trial finds jobs that were done twice."""
+"""The workload `exactly-once` finds each mistake in invented results. Its proxy cuts connections."""
 
-import random
 import socket
 
 import pytest
 
 from tests.torture.cutting import CuttingProxy
-from tests.trials.exactly_once import ExactlyOnce, judge
-
-
-def options(**given):
-    small = {"nodes": 3, "proposals": 6, "transactions": 6, "clients": 1, "think": 0.5, "timeout": 240.0}
-    return small | {"kill_every": 1.0, "mutation": None} | given
-
-
-def run(tmp_path, **given):
-    return ExactlyOnce().run(options(**given), tmp_path, random.Random(1), lambda text: None)
-
-
-@pytest.mark.processes
-def test_each_job_is_done_once(tmp_path):
-    report = run(tmp_path)
-    assert report["problems"] == []
-    assert report["nodes_equal"]
-    assert report["jobs"] == 12
-    assert report["tries"] >= 24  # two clients ask for each
-    assert report["clients_killed"] + report["leaders_killed"] + report["connections_cut"] >= 1
-
-
-@pytest.mark.processes
-def test_the_trial_finds_jobs_that_were_done_twice_because_they_had_no_key(tmp_path):
-    report = run(tmp_path, nodes=1, clients=2, kill_every=60.0, proposals=3, transactions=3, mutation="no-key")
-    assert any("were done more than once: c0" in problem for problem in report["problems"])
+from tests.torture.exactly_once import judge
 
 
 def contents(done, counters=(("commands", 1), ("transactions", 1))):

@@ -1,13 +1,12 @@
-"""An application process of the trial `reads`, beside one node: threads that write and read registers until stdin ends.
+"""An application process of the workload `reads`: threads that write and read registers until stdin ends.
 
-Each thread records a history. All of them go into the file that the work names, with one operation a line.
+Each thread records a history. At the end, all of them go into NODE.history, with one operation a line.
 """
 
 from __future__ import annotations
 
 import contextlib
 import random
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -16,7 +15,7 @@ import msgspec
 
 from raftlog.runtime import clock
 from tests.checkers.history import History
-from tests.torture.worker_threads import client_main, run_threads
+from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 
 STALENESS = 0.5  # seconds, for the reads with max_staleness()
 READ_TIMEOUT = 1.0  # seconds
@@ -24,14 +23,14 @@ THINK = 0.01  # seconds between two operations of a thread, at most
 
 
 class Work(msgspec.Struct):
-    """The work of a process, which the trial sends as one line of JSON."""
+    """The work of a process, which clients.py sends as one line of JSON."""
 
     node: str
     seed: int
     threads: int
     registers: list[str]
-    record: str
-    barrier: bool  # False in the trial's mutation, which reads the local database at once
+    directory: str
+    barrier: bool  # False with the planted bug, which reads the local database at once
 
 
 class Worker:
@@ -42,7 +41,6 @@ class Worker:
         self.name = f"{work.node}{number}"
         self.rng = random.Random(f"{work.seed}/{self.name}")
         self.history = History()
-        self.refused = 0  # calls that certainly had no effect, and are not in the history
         # This thread writes the numbers after `_base`. Node b's thread 3 begins at 203 * 10**8.
         self._base = ((ord(work.node[0]) - ord("a") + 1) * 100 + number) * 10**8
         self._writes = 0
@@ -72,12 +70,12 @@ class Worker:
         try:
             Pair.objects.filter(pk=register).update(value=str(value))
         except (raftlog.NotProposed, raftlog.TransactionConflict):
-            self.refused += 1
             self.history.forget(operation)
         except raftlog.OutcomeUnknown:
             pass  # the operation has no answer, and may take effect at any time or never
         else:
             self.history.complete(operation, None, at=clock.monotonic())
+            note_acknowledged(self.work.directory)
 
     def _read(self, register: str, action: str) -> None:
         import raftlog
@@ -88,7 +86,6 @@ class Worker:
             with self._barrier(action):
                 value = int(Pair.objects.values_list("value", flat=True).get(pk=register))
         except raftlog.ReadNotConfirmed:
-            self.refused += 1
             self.history.forget(operation)
         else:
             self.history.complete(operation, value, at=clock.monotonic())
@@ -105,13 +102,9 @@ class Worker:
 
 def run(work: Work, stopping: Callable[[], bool]) -> None:
     workers = [Worker(work, number) for number in range(work.threads)]
-    sys.stdout.write("ready\n")
-    sys.stdout.flush()
     run_threads([worker.run for worker in workers], stopping)
     operations = [operation for worker in workers for operation in worker.history]
-    Path(work.record).write_text(History(operations).to_json_lines())
-    sys.stdout.write(f"{sum(worker.refused for worker in workers)}\n")
-    sys.stdout.flush()
+    Path(work.directory, f"{work.node}.history").write_text(History(operations).to_json_lines())
 
 
 if __name__ == "__main__":

@@ -1,28 +1,8 @@
-"""A small run of the trial `feed` passes. The trial finds each mistake in invented journals."""
-
-import argparse
-import random
+"""The workload `feed` finds each mistake in invented journals."""
 
 import pytest
 
-from tests.trials.feed import Feed, differences, judge
-
-SMALL = {"nodes": 3, "seconds": 7, "readers": 1, "writers": 1, "every": 4.0, "snapshots": 1, "mutation": None}
-
-
-def test_the_command_has_the_options_that_the_trial_reads():
-    parser = argparse.ArgumentParser()
-    Feed().add_arguments(parser)
-    assert vars(parser.parse_args([])).keys() | {"nodes"} == SMALL.keys()
-
-
-@pytest.mark.processes
-def test_readers_miss_nothing_over_kills_of_leaders_and_readers_and_a_snapshot(tmp_path):
-    report = Feed().run(SMALL, tmp_path, random.Random(1), lambda text: None)
-    assert report["problems"] == []
-    assert report["snapshots"]["a"] == 1
-    assert sum(report["changes_read"].values()) > 30
-
+from tests.torture.feed import differences, judge
 
 START = ("start", 0, "")
 

@@ -1,8 +1,5 @@
-"""A process of the trial `locks`: threads that want one lock, and write down every moment at which they surely held it.
+"""A process of the workload `locks`: threads that want one lock, and write down when they surely held it.
 
-    python -m tests.trials._lock_contender '{"name": …, "folder": …, "threads": …, "ttl": …, …}'
-
-It runs until its stdin is closed. locks.py starts it with the keys of Crowd._start(), and reads its files at the end.
 Each thread writes lines to a file of its own: a letter, the token, and the time. The time is read *before* the check
 that the line reports. The letters mean:
 
@@ -15,19 +12,27 @@ that the line reports. The letters mean:
 from __future__ import annotations
 
 import fcntl
-import json
 import os
 import random
 import sys
-import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import django
+import msgspec
 
 from raftlog.runtime import clock
+from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 
 WAITS = (1.0, 5.0, 20.0)  # seconds
+TTL = 1.5  # seconds
+
+
+class LockWork(msgspec.Struct):
+    name: str  # of this process
+    seed: int
+    threads: int
+    directory: str
 
 
 class Resource:
@@ -49,27 +54,25 @@ class Resource:
         return True
 
 
-class Contender(threading.Thread):
-    """One thread that asks for the lock, holds it for a while, and leaves it, until `stopping` is set."""
+class Contender:
+    """One thread that asks for the lock, holds it for a while, and leaves it, again and again."""
 
-    def __init__(self, options: dict[str, Any], number: int, stopping: threading.Event) -> None:
-        super().__init__()
-        self.options = options
-        self.rng = random.Random(f"{options['seed']}:{number}")
-        self.stopping = stopping
-        path = Path(options["folder"]) / f"{options['process']}-{number}.log"
+    def __init__(self, work: LockWork, number: int) -> None:
+        self.work = work
+        self.rng = random.Random(f"{work.seed}/{work.name}/{number}")
+        path = Path(work.directory, f"{work.name}-{number}.leases")
         self.file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        self.holder = Path(options["folder"]) / "holder"  # the trial reads it to find the process to stop
-        self.resource = Resource(Path(options["folder"]) / "resource")
+        self.holder = Path(work.directory, "holder")  # locks.py reads it to find the process to pause
+        self.resource = Resource(Path(work.directory, "resource"))
 
     def say(self, letter: str, token: int = 0, at: float | None = None) -> None:
         at = clock.monotonic() if at is None else at
         os.write(self.file, f"{letter} {token} {at:.6f}\n".encode())
 
-    def run(self) -> None:
-        while not self.stopping.is_set():
+    def run(self, stopping: Callable[[], bool]) -> None:
+        while not stopping():
             self.attempt()
-            self.stopping.wait(self.rng.uniform(0, 0.3))
+            clock.sleep(self.rng.uniform(0, 0.3))
 
     def attempt(self) -> None:
         import raftlog
@@ -78,9 +81,10 @@ class Contender(threading.Thread):
 
         self.say("A")
         try:
-            with raftlog.lock(self.options["name"], ttl=self.options["ttl"], wait=self.rng.choice(WAITS)) as lease:
+            with raftlog.lock("contended", ttl=TTL, wait=self.rng.choice(WAITS)) as lease:
                 self.say("E", lease.token)
-                self.holder.write_text(str(self.options["number"]))
+                self.holder.write_text(self.work.name)
+                note_acknowledged(self.work.directory)
                 self.hold(lease)
         except locks.LockNotAcquired:
             self.say("T")
@@ -94,7 +98,7 @@ class Contender(threading.Thread):
 
     def hold(self, lease: Any) -> None:
         is_long = self.rng.random() < 0.3
-        until = clock.monotonic() + self.rng.uniform(0, 1.5 * self.options["ttl"] if is_long else 0.05)
+        until = clock.monotonic() + self.rng.uniform(0, 1.5 * TTL if is_long else 0.05)
         while True:
             at = clock.monotonic()
             try:
@@ -111,59 +115,30 @@ class Contender(threading.Thread):
         self.say("W" if self.resource.write(lease.token) else "R", lease.token)
 
 
-def tell_of_messages(options: dict[str, Any]) -> None:
-    """Write a file before each renewal, and before each acquire that can succeed. The trial then stops this process."""
+def tell_of_messages(work: LockWork) -> None:
+    """Write a file before each renewal, and before each acquire that can succeed. It causes a pause."""
     from raftlog.contrib.locks.acquire import Attempt
     from raftlog.contrib.locks.renew import Renewer
 
     renew, arguments = Renewer._renew, Attempt.arguments
-    folder, number = Path(options["folder"]), str(options["number"])
 
     def renewing(self: Renewer, due: dict[str, Any]) -> None:
-        (folder / "renewing").write_text(number)
+        Path(work.directory, "renewing").write_text(work.name)
         renew(self, due)
 
     def asking(self: Attempt) -> dict[str, Any]:
         if self._claims and not self._claims[0].token and self._claims[0].owner == self.owner:
-            (folder / "asking").write_text(number)
+            Path(work.directory, "asking").write_text(work.name)
         return arguments(self)
 
     Renewer._renew = renewing  # type: ignore[method-assign]
     Attempt.arguments = asking  # type: ignore[method-assign]
 
 
-def mutate(name: str) -> None:
-    """Break the lease as a careless implementation would."""
-    from raftlog.contrib.locks.lease import Lease
-
-    if name == "local-clock-after":  # counts the ttl from the answer, not from the question
-        make, renewed = Lease.__init__, Lease.renewed
-
-        def made(self: Lease, *, sent_at: float, **arguments: Any) -> None:
-            make(self, sent_at=clock.monotonic(), **arguments)
-
-        Lease.__init__ = made  # type: ignore[method-assign]
-        Lease.renewed = lambda self, sent_at: renewed(self, clock.monotonic())  # type: ignore[method-assign]
-    elif name == "no-expiry":  # the lease ends only if a renewal fails
-        Lease._remaining = lambda self: 0.0 if self._lost else self.ttl  # type: ignore[method-assign]
-    elif name:
-        raise SystemExit(f"no such mutation: {name}")
-
-
-def main() -> None:
-    options = json.loads(sys.argv[1])
-    django.setup()
-    mutate(options["mutation"])
-    tell_of_messages(options)
-    stopping = threading.Event()
-    threads = [Contender(options, number, stopping) for number in range(options["threads"])]
-    for thread in threads:
-        thread.start()
-    sys.stdin.read()  # until the trial closes it
-    stopping.set()
-    for thread in threads:
-        thread.join()
+def run(work: LockWork, stopping: Callable[[], bool]) -> None:
+    tell_of_messages(work)
+    run_threads([Contender(work, number).run for number in range(work.threads)], stopping)
 
 
 if __name__ == "__main__":
-    main()
+    client_main(LockWork, run)

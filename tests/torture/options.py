@@ -1,0 +1,46 @@
+"""The options of a torture run."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class Options:
+    minutes: float
+    seed: int
+    nodes: int = 5
+    network: str = "auto"
+    clients: int = 4
+    threads: int = 3
+    kinds: tuple[str, ...] = ()  # of faults; if empty, all that suit the workload
+    workload: str = "commands"
+    engine: str = "sqlite"  # or "postgresql", with "orm"
+    tls: bool = False  # wss:// between the nodes
+    leases: bool = False  # RAFTLOG["READ_LEASE"]
+    mutation: str = ""  # one of the workload's
+    directory: Path | None = None  # None: a temporary directory, which stays only after a violation
+    election_timeout: float = 0.5
+    segment_bytes: int = 1 << 20
+
+    @property
+    def command(self) -> str:
+        parts = [f"python -m tests.torture --minutes {self.minutes:g} --nodes {self.nodes} --seed {self.seed}"]
+        if self.network != "auto":
+            parts.append(f"--network {self.network}")
+        if (self.clients, self.threads) != (4, 3):
+            parts.append(f"--clients {self.clients} --threads {self.threads}")
+        if self.workload != "commands":
+            parts.append(f"--workload {self.workload}")
+        if self.engine != "sqlite":
+            parts.append(f"--engine {self.engine}")
+        if self.tls:
+            parts.append("--tls")
+        if self.leases:
+            parts.append("--leases")
+        if self.mutation:
+            parts.append(f"--mutation {self.mutation}")
+        if self.kinds:
+            parts.append(f"--faults {','.join(self.kinds)}")
+        return " ".join(parts)
