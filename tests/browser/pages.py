@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import contextmanager
 from pathlib import Path
 
-from raftlog.testing.processes import ProcessCluster
+from tests import services
+from tests.hosts import HostCluster
 
 TIMEOUT = 60_000  # ms
 ROOT = Path(__file__).parents[2]
@@ -21,28 +23,15 @@ User.objects.create_user("stranger", password="stranger", is_staff=True)
 """
 
 
-class Site(ProcessCluster):
-    """Three nodes and their users; `leader` and `other` by role."""
-
-    def begin(self) -> None:
-        self.start()
-        self.wait_for_leader(timeout=60)
-        self.migrate()
-        self.wait_all_applied(timeout=60)
-        self.shell(self.leader, USERS)
-        self.wait_all_applied(timeout=60)
-
-    @property
-    def leader(self):
-        return self[self.wait_for_leader(timeout=30)]
-
-    @property
-    def other(self):
-        leader = self.leader
-        return next(node for node in self.running if node is not leader)
-
-    def shell(self, node, code):
-        return node.manage("shell", "-v", "0", "-c", code, timeout=120)
+@contextmanager
+def running_site(directory, **options):
+    """Three nodes and their users."""
+    services.chromium()
+    with HostCluster(3, directory, **options) as site:
+        site.begin()
+        site.leader.shell(USERS)
+        site.wait_all_applied(60)
+        yield site
 
 
 class Tab:

@@ -11,7 +11,7 @@ from tests import services
 from tests.processes.tutorial import NODES, Tutorial
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("browser")
 
 TIMEOUT = 90_000  # ms until what a click leads to must be there
 

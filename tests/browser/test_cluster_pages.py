@@ -13,10 +13,10 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
 from tests import services
-from tests.browser.pages import Site, Tab
+from tests.browser.pages import Tab, running_site
 from tests.processes.shelf.holder import Application
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("browser")
 
 PAGES = ["cluster", "members", "log", "elections", "sessions", "consistency"]
 TOO_WIDE = "[...document.querySelectorAll('html, .rl-scroll')].filter((e) => e.scrollWidth > e.clientWidth).length"
@@ -35,9 +35,7 @@ def browser():
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    services.chromium()
-    with Site(3, tmp_path_factory.mktemp("site"), settings_module="tests.browser.policy") as site:
-        site.begin()
+    with running_site(tmp_path_factory.mktemp("site"), settings_module="tests.browser.policy") as site:
         yield site
 
 
@@ -46,10 +44,7 @@ def all_up(site):
     """The site with its three nodes running. The test before may have stopped some, or added one."""
     if (extra := site.nodes.pop("d", None)) is not None:
         extra.kill()
-    for node in site:
-        if not node.is_running:
-            node.start()
-    site.wait_all_applied(timeout=60)
+    site.restart_stopped()
     return site
 
 
@@ -77,7 +72,7 @@ def test_the_holder_of_the_write_lock_and_its_waiters_come_and_go_without_reload
 
 def test_an_election_is_seen_on_the_page_without_reload(browser, all_up, tmp_path):
     old = all_up.leader
-    tab = open_tab(browser, all_up.other)
+    tab = open_tab(browser, all_up.followers[0])
     tab.open("cluster")
     tab.wait_until_live()
     tab.page.evaluate("window.notReloaded = true")
@@ -137,7 +132,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
 
 def test_a_removal_that_would_lose_the_majority_is_refused(browser, all_up):
     tab = open_tab(browser, all_up.leader)
-    down = all_up.other
+    down = all_up.followers[0]
     down.kill()
     alive = next(node for node in all_up.running if node is not all_up.leader)
     tab.open("members")
@@ -150,7 +145,7 @@ def test_a_removal_that_would_lose_the_majority_is_refused(browser, all_up):
 
 
 def test_leadership_is_handed_over(browser, all_up):
-    tab = open_tab(browser, all_up.other)
+    tab = open_tab(browser, all_up.followers[0])
     tab.open("members")
     # To whom the page offers it: an election may have come since anybody was asked who leads.
     button = tab.page.wait_for_selector("button[aria-label^='Transfer leadership to ']")
@@ -168,7 +163,7 @@ def test_leadership_is_handed_over(browser, all_up):
 
 
 def test_staff_without_the_permission_see_and_cannot_act(browser, all_up):
-    tab = open_tab(browser, all_up.other, "viewer")
+    tab = open_tab(browser, all_up.followers[0], "viewer")
     tab.open("members")
     assert "3 of 3 up" in tab.text("#rl-health")
     assert tab.page.query_selector_all("#rl-members button") == []
@@ -182,14 +177,14 @@ def test_staff_without_the_permission_see_and_cannot_act(browser, all_up):
     )
     assert answer.status == 403
     assert tab.open("log").status == 403
-    stranger = open_tab(browser, all_up.other, "stranger")
+    stranger = open_tab(browser, all_up.followers[0], "stranger")
     assert stranger.open("cluster").status == 403
     tab.page.context.close()
     stranger.page.context.close()
 
 
 def test_only_a_user_who_may_see_the_cluster_opens_the_live_socket_and_only_from_the_own_site(browser, all_up):
-    node = all_up.other
+    node = all_up.followers[0]
 
     def try_to_connect(user, origin):
         headers = {}
@@ -255,7 +250,7 @@ def test_under_gunicorn_the_charts_fill_and_the_pages_follow_the_cluster(browser
 
 
 def test_without_javascript_the_pages_show_the_state(browser, all_up):
-    tab = open_tab(browser, all_up.other, java_script_enabled=False)
+    tab = open_tab(browser, all_up.followers[0], java_script_enabled=False)
     for name in PAGES:
         assert tab.open(name).status == 200
     tab.open("cluster")
@@ -268,7 +263,7 @@ def test_no_page_has_serious_accessibility_findings_or_scrolls_sideways_on_a_pho
     """In the dark, the colours alone are others."""
     from axe_playwright_python.sync_playwright import Axe
 
-    tab = open_tab(browser, all_up.other)
+    tab = open_tab(browser, all_up.followers[0])
     found = []
     for scheme, rules in (("light", {}), ("dark", {"runOnly": ["color-contrast"]})):
         tab.page.emulate_media(color_scheme=scheme)
@@ -290,7 +285,7 @@ def test_no_page_has_serious_accessibility_findings_or_scrolls_sideways_on_a_pho
 
 
 def test_tabs_and_buttons_are_reached_by_keyboard(browser, all_up):
-    tab = open_tab(browser, all_up.other)
+    tab = open_tab(browser, all_up.followers[0])
     tab.open("cluster")
     tab.page.focus(".rl-tabs a:first-child")
     tab.page.keyboard.press("Tab")
@@ -309,7 +304,7 @@ def test_a_button_stays_itself_while_the_page_follows_the_cluster(browser, all_u
     tab.open("members")
     tab.wait_until_live()
     button = tab.page.wait_for_selector("button[aria-label^='Remove']")
-    killed = all_up.other
+    killed = all_up.followers[0]
     killed.kill()
     tab.wait_for_text(f"tr[data-node={killed.node_id}]", "cannot be reached")
     assert button.evaluate("(e) => e.isConnected")
@@ -322,12 +317,11 @@ def test_a_button_stays_itself_while_the_page_follows_the_cluster(browser, all_u
 
 
 def test_the_log_is_decoded_and_filtered(browser, all_up, tmp_path):
-    all_up.shell(
-        all_up.leader,
+    all_up.leader.shell(
         "from demo_site.bank.models import Account; Account.objects.create(name='Ada', balance=7, paid_in=7)",
     )
     all_up.wait_all_applied()
-    tab = open_tab(browser, all_up.other)
+    tab = open_tab(browser, all_up.followers[0])
     tab.open("log")
     tab.wait_for_text(".rl-what", "insert bank_account")
     assert "applied" in tab.text(".rl-log")
@@ -344,7 +338,7 @@ def test_the_log_is_decoded_and_filtered(browser, all_up, tmp_path):
 
 
 def test_rows_of_all_nodes_are_compared_from_the_page(browser, all_up):
-    tab = open_tab(browser, all_up.other)
+    tab = open_tab(browser, all_up.followers[0])
     tab.open("consistency")
     tab.page.click("input[value='Compare the rows of all nodes']")
     tab.wait_for_text(".rl-health", "a, b, c are identical at entry")
@@ -352,7 +346,7 @@ def test_rows_of_all_nodes_are_compared_from_the_page(browser, all_up):
 
 
 def test_without_a_majority_the_pages_say_so_nobody_can_log_in_and_a_link_opens_them(browser, all_up, tmp_path):
-    node = all_up.other
+    node = all_up.followers[0]
     tab = open_tab(browser, node)
     for each in all_up:
         if each is not node:

@@ -1,6 +1,5 @@
 """Two app processes beside a node, joined by Redis: live; Redis stopped: pages say so and poll; back: live."""
 
-import shutil
 import socket
 import subprocess
 import sys
@@ -11,7 +10,7 @@ import pytest
 from raftlog.runtime import clock
 from raftlog.testing.processes import free_ports
 from tests import services
-from tests.browser.pages import Site, Tab
+from tests.browser.pages import Tab, running_site
 from tests.browser.test_cluster_pages import browser  # noqa: F401  (a fixture)
 
 pytestmark = pytest.mark.processes
@@ -21,8 +20,7 @@ class Redis:
     """A server of the test's own, which it may stop."""
 
     def __init__(self, directory):
-        if shutil.which("redis-server") is None:
-            services.missing("redis-server is not installed")
+        services.program("redis-server")
         (self.port,) = free_ports(1)
         self._directory = directory
         self._process = None
@@ -50,12 +48,10 @@ def redis(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory, redis):
-    services.chromium()
     environment = {"RAFTLOG_TEST_REDIS": str(redis.port)}
-    with Site(
-        3, tmp_path_factory.mktemp("site"), settings_module="tests.browser.redis_settings", environment=environment
+    with running_site(
+        tmp_path_factory.mktemp("site"), settings_module="tests.browser.redis_settings", environment=environment
     ) as site:
-        site.begin()
         yield site
 
 
@@ -98,9 +94,7 @@ def test_pages_of_two_app_processes_are_live_while_redis_is_there(browser, site,
     redis.stop()
     for tab in tabs:
         tab.wait_for_text("#rl-live", "Check CHANNEL_LAYERS")
-    site.shell(
-        site["b"], "from demo_site.bank.models import Account; Account.objects.create(name='x', balance=0, paid_in=0)"
-    )
+    site["b"].shell("from demo_site.bank.models import Account; Account.objects.create(name='x', balance=0, paid_in=0)")
     index = site.wait_all_applied(timeout=60)
     assert all(status["healthy"] for status in site.statuses().values())
     for tab in tabs:

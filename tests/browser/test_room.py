@@ -14,7 +14,7 @@ from tests.browser.policy import violations_of
 from tests.browser.room_page import Demo, RoomPage
 from tests.browser.test_cluster_pages import TOO_WIDE, browser  # noqa: F401  (a fixture)
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long("browser"), pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -2,12 +2,11 @@
 
 import pytest
 
-from tests import services
-from tests.browser.pages import Site, Tab
+from tests.browser.pages import Tab, running_site
 from tests.browser.policy import POLICY, violations_of
 from tests.browser.test_cluster_pages import PAGES, browser  # noqa: F401  (a fixture)
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("browser")
 
 # The labels of buttons on the members' page. Each leads to a page that asks for confirmation.
 CONFIRMATIONS = ["Make", "Remove", "Transfer leadership to"]
@@ -16,9 +15,7 @@ FRAGMENT = '<div id="rl-fragment">'
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    services.chromium()
-    with Site(3, tmp_path_factory.mktemp("site"), settings_module="tests.browser.policy") as site:
-        site.begin()
+    with running_site(tmp_path_factory.mktemp("site"), settings_module="tests.browser.policy") as site:
         yield site
 
 

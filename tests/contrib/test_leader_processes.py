@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes
 
@@ -23,11 +23,8 @@ while True:
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="tests.contrib.locks_settings") as made:
-        made.start()
-        made.wait_for_leader(timeout=60)
-        made["a"].manage("migrate", "raftlog_locks", timeout=120)
-        made.wait_all_applied(timeout=60)
+    with HostCluster(3, tmp_path, settings_module="tests.contrib.locks_settings") as made:
+        made.begin("raftlog_locks")
         yield made
 
 

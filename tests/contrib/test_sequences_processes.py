@@ -1,14 +1,12 @@
 """Sequences on three real nodes, with the leader killed while they are used."""
 
 import json
-import sqlite3
 import subprocess
 import sys
-from contextlib import closing
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
@@ -17,8 +15,7 @@ EACH = 40  # invoices of each application
 
 
 def rows(node, sql):
-    with closing(sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)) as raw:
-        return raw.execute(sql).fetchall()
+    return node.query(sql)
 
 
 def start_worker(node):
@@ -31,7 +28,7 @@ def start_worker(node):
 
 
 def test_numbers_have_no_gap_though_the_leader_is_killed(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="tests.contrib.invoices_settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="tests.contrib.invoices_settings") as cluster:
         cluster.start()
         leader = cluster[cluster.wait_for_leader(timeout=30)]
         other = next(node for node in cluster if node is not leader)

@@ -8,8 +8,8 @@ import uuid
 import zipfile
 from pathlib import Path
 
-from raftlog.testing.processes import ProcessCluster
 from tests import services
+from tests.hosts import HostCluster
 
 VENDORS = ("sqlite", "postgresql")
 BOUND = 120.0  # seconds for anything
@@ -45,7 +45,7 @@ class Host:
         )
 
     def write(self, keys):
-        self.node.manage("shell", "-v", "0", "-c", WRITE.format(keys=keys), timeout=BOUND)
+        self.node.shell(WRITE.format(keys=keys))
 
     def contents(self):
         """The rows, the files, and the running hash, which covers the result and the changed rows of every entry."""
@@ -74,7 +74,7 @@ def host(vendor, directory):
             stack.callback(admin.execute, f"DROP DATABASE {name} WITH (FORCE)")
             database = json.dumps(server | {"ENGINE": "raftlog.backends.postgresql", "NAME": name, "OPTIONS": {}})
         environment = {"TEST_POSTGRESQL": database, "TEST_BACKUPS": str(directory / "backups")}
-        cluster = ProcessCluster(
+        cluster = HostCluster(
             1, directory, settings_module="tests.formats.settings", options=OPTIONS, environment=environment
         )
         yield Host(stack.enter_context(cluster), connect)

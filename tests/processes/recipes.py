@@ -18,7 +18,7 @@ from typing import Any
 
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import NodeProcess, ProcessCluster
+from tests.hosts import Host, HostCluster
 
 PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
 RECIPE = re.compile(r"<!-- recipe: ([\w-]+) -->\n```console\n(.*?)```", re.DOTALL)
@@ -35,7 +35,7 @@ def steps(name: str) -> list[tuple[str, list[str]]]:
     return [(match[1], shlex.split(match[2] or match[3])) for match in matches]
 
 
-def follow(name: str, cluster: ProcessCluster, instead: Mapping[str, str] = {}, on: str = "") -> list[str]:
+def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on: str = "") -> list[str]:
     """Carry it out, each line on its node; returns what each printed.
 
     `instead` has what stands for words of the page. `on` replaces the node of each line.
@@ -56,7 +56,7 @@ def follow(name: str, cluster: ProcessCluster, instead: Mapping[str, str] = {}, 
     return printed
 
 
-def _manage(node: NodeProcess, arguments: list[str]) -> str:
+def _manage(node: Host, arguments: list[str]) -> str:
     """Nobody can be asked here: the answer stands in the command, as its message says."""
     try:
         return node.manage(*arguments, timeout=TIMEOUT)
@@ -67,7 +67,7 @@ def _manage(node: NodeProcess, arguments: list[str]) -> str:
         return node.manage(*arguments, *needed[1].split(), timeout=TIMEOUT)
 
 
-def change_settings(node: NodeProcess, **options: Any) -> None:
+def change_settings(node: Host, **options: Any) -> None:
     """Change the settings of one host, as an operator does. The node reads them at its next start."""
     node.options |= options
     node.settings = conf.load_settings(node.options)

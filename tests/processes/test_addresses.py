@@ -2,9 +2,10 @@
 
 import pytest
 
-from raftlog.testing.processes import NodeProcess, ProcessCluster, free_ports
+from raftlog.testing.processes import free_ports
+from tests.hosts import Host, HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 TIMEOUT = 30
 
@@ -22,7 +23,7 @@ def restart_at(cluster, moved, *, knows=()):
         if len(set(members.values())) < len(members):  # a host that takes the address of another one
             members = {node_id: address}
         changed = {**old.options, "ADDRESS": address, "MEMBERS": members}
-        cluster.nodes[node_id] = NodeProcess(changed, old.directory, old.command, old.environment)
+        cluster.nodes[node_id] = Host(changed, old.directory, old.command, old.environment)
         cluster[node_id].start()
 
 
@@ -42,7 +43,7 @@ def wait_for_addresses(cluster, addresses):
 
 
 def test_the_cluster_follows_nodes_to_new_addresses(tmp_path):
-    with ProcessCluster(
+    with HostCluster(
         3, tmp_path, settings_module="benchmarks.site.settings", options={"STATE_MACHINE": "log"}
     ) as cluster:
         cluster.start()

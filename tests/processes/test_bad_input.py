@@ -12,10 +12,10 @@ from raftlog.consensus.entries import CONFIGURATION, NO_OP_PAYLOAD, EntryBatch, 
 from raftlog.consensus.messages import TimeoutNow
 from raftlog.exceptions import HandshakeRefused, NodeUnavailable, RaftlogError, TransportError
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster
 from raftlog.transport.client import NodeClient
 from raftlog.transport.handshake import Identity
 from tests.consensus.messages import acknowledgement, append_entries
+from tests.hosts import HostCluster
 from tests.transport.conftest import Answers, ReadChannel
 from tests.waiting import wait_until
 
@@ -28,7 +28,7 @@ PEERS = 3
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """Node a of three: b and c are played by the tests, c is never there, so that a does not lead."""
-    with ProcessCluster(
+    with HostCluster(
         PEERS, tmp_path_factory.mktemp("nodes"), settings_module="demo_site.settings", command=MANAGE
     ) as cluster:
         cluster["a"].start()

@@ -7,22 +7,22 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.torture.wrong_clocks import WrongClocks
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 HOUR = 3_600
 TIMEOUT = 60
 
 
 class Clocks:
-    """A cluster, and how wrong the clock of each host is, in seconds."""
+    """How wrong the clock of each host is, in seconds."""
 
-    def __init__(self, folder):
-        self.cluster = ProcessCluster(3, folder, settings_module="tests.processes.clock_settings")
-        self._files = WrongClocks(folder, self.cluster.nodes)
-        for node in self.cluster:
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self._files = WrongClocks(cluster.directory, cluster.nodes)
+        for node in cluster:
             node.environment |= self._files.environment(node.node_id)
 
     def set(self, **errors):
@@ -36,7 +36,7 @@ class Clocks:
             "began = time.time(); log_time = what_time.propose(); ended = time.time(); "
             "print(min(log_time - began, 0) or max(log_time - ended, 0))"
         )
-        return float(self.cluster[node_id].manage("shell", "-v", "0", "-c", script, timeout=TIMEOUT))
+        return float(self.cluster[node_id].shell(script))
 
     def wrong_ones(self, node_id):
         report = json.loads(self.status(node_id))
@@ -51,11 +51,9 @@ class Clocks:
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory):
-    made = Clocks(tmp_path_factory.mktemp("clocks"))
-    with made.cluster as cluster:
-        cluster.start()
-        cluster.wait_for_leader(TIMEOUT)
-        cluster["a"].manage("migrate", "--run-syncdb", "--verbosity=0", "--skip-checks", timeout=TIMEOUT)
+    with HostCluster(3, tmp_path_factory.mktemp("clocks"), settings_module="tests.processes.clock_settings") as cluster:
+        made = Clocks(cluster)
+        cluster.begin("--run-syncdb")
         yield made
 
 
@@ -63,10 +61,7 @@ def made(tmp_path_factory):
 def clocks(made):
     """All nodes run, and their clocks are right."""
     made.set(a=0, b=0, c=0)
-    for node in made.cluster:
-        if not node.is_running:
-            node.start()
-    made.cluster.wait_all_applied(TIMEOUT)
+    made.cluster.restart_stopped()
     return made
 
 

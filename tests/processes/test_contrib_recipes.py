@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 PAGE = Path(__file__).parents[2] / "docs/howto/contrib.md"
 BOUND = 120.0  # seconds
@@ -29,10 +29,6 @@ def arguments(name):
     return shlex.split(recipe(name).removeprefix("python manage.py "))
 
 
-def shell(node, code):
-    return node.manage("shell", "-v", "0", "-c", code, timeout=BOUND).strip()
-
-
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     project = tmp_path_factory.mktemp("recipes")
@@ -40,13 +36,11 @@ def cluster(tmp_path_factory):
     (project / "recipe_tasks.py").write_text(recipe("tasks"))
     (project / "cron").write_text('#!/bin/sh\necho "cron runs on $RAFTLOG_NODE_ID"\nexec sleep 600\n')
     (project / "cron").chmod(0o755)
-    with ProcessCluster(3, project, settings_module="recipe_settings") as made:
+    with HostCluster(3, project, settings_module="recipe_settings") as made:
         for node in made:
             for variable in ("PYTHONPATH", "PATH"):
                 node.environment[variable] = f"{project}{os.pathsep}{node.environment[variable]}"
-        made.start()
-        made.migrate()
-        made.wait_all_applied(timeout=BOUND)
+        made.begin()
         yield made
 
 
@@ -74,7 +68,7 @@ def test_workers_on_two_hosts_run_each_task_once(cluster, tmp_path):
         return sorted(map(int, re.findall(r"receipt for order (\d+)", log.read_text())))
 
     with running_on([cluster["b"], cluster["c"]], "worker", log) as workers:
-        shell(cluster["a"], f"from recipe_tasks import send_receipt\nfor n in range({TASKS}): send_receipt.enqueue(n)")
+        cluster["a"].shell(f"from recipe_tasks import send_receipt\nfor n in range({TASKS}): send_receipt.enqueue(n)")
         wait_until(lambda: len(receipts()) >= TASKS, "all tasks have run")
         assert [worker.poll() for worker in workers.values()] == [None, None]
     assert receipts() == list(range(TASKS))
@@ -98,10 +92,10 @@ def test_cron_runs_on_one_host_and_moves_when_that_one_stops(cluster, tmp_path):
 def test_all_hosts_share_the_database_cache(cluster):
     cache = "from django.core.cache import cache\n"
     cluster["a"].manage(*arguments("cache"), timeout=BOUND)
-    assert shell(cluster["a"], f"{cache}print(cache.add('price', 3))") == "True"
+    assert cluster["a"].shell(f"{cache}print(cache.add('price', 3))") == "True"
     cluster.wait_all_applied(timeout=BOUND)
-    assert shell(cluster["b"], f"{cache}print(cache.add('price', 4), cache.get('price'), cache.delete('price'))") == (
+    assert cluster["b"].shell(f"{cache}print(cache.add('price', 4), cache.get('price'), cache.delete('price'))") == (
         "False 3 True"
     )
     cluster.wait_all_applied(timeout=BOUND)
-    assert shell(cluster["c"], f"{cache}print(cache.get('price'))") == "None"
+    assert cluster["c"].shell(f"{cache}print(cache.get('price'))") == "None"

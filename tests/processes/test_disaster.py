@@ -2,7 +2,6 @@
 
 import json
 import shutil
-import sqlite3
 import time
 from datetime import UTC, datetime, timedelta
 
@@ -11,7 +10,7 @@ import pytest
 from raftlog.client.session import ClientSession
 from raftlog.runtime.ports import APPLIED
 from raftlog.state_machine.commands import codec
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.recipes import follow
 from tests.waiting import wait_until
 
@@ -50,18 +49,14 @@ def leads_alone(cluster, node):
 
 
 def rows(node):
-    raw = sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)
-    try:
-        return sorted(value for (value,) in raw.execute("SELECT value FROM bench_row"))
-    finally:
-        raw.close()
+    return sorted(value for (value,) in node.query("SELECT value FROM bench_row"))
 
 
 @pytest.fixture
 def cluster(tmp_path):
     options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 0.2}
     environment = {"TEST_BACKUPS": str(tmp_path / "backups")}
-    with ProcessCluster(
+    with HostCluster(
         3, tmp_path, settings_module="tests.processes.backup_settings", options=options, environment=environment
     ) as cluster:
         yield cluster
@@ -70,9 +65,7 @@ def cluster(tmp_path):
 @pytest.mark.timeout(600)  # some thirty processes, one after the other
 def test_a_lost_majority_and_a_mistaken_delete(cluster):
     a, _, c = cluster
-    cluster.start()
-    cluster.wait_for_leader(TIMEOUT)
-    a.manage("migrate", "--run-syncdb", "--verbosity=0", "--skip-checks")
+    cluster.begin("--run-syncdb")
     Writer(a).write("one", "two")
     cluster.wait_all_applied(TIMEOUT)
     two_of_three_hosts_are_gone_for_good(cluster, a, c)
@@ -123,7 +116,7 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     writer.write("five", "six")
     before = datetime.now(UTC) + timedelta(seconds=1)
     time.sleep(2)  # log time is the leader's clock, which is near this one
-    a.manage("shell", "-v", "0", "-c", DELETE)
+    a.shell(DELETE)
     writer.write("too late")
     written = cluster.wait_all_applied(TIMEOUT)
     assert rows(a) == ["too late"]
@@ -154,7 +147,7 @@ def out_of_the_cluster_and_into_another(cluster, a, c):
     assert "django.db.backends.sqlite3" in told
     assert rows(a) == known
     a.environment["RAFTLOG_BENCH_DATABASE"] = '{"ENGINE": "django.db.backends.sqlite3"}'
-    a.manage("shell", "-v", "0", "-c", f"{DELETE}; {CREATE}")
+    a.shell(f"{DELETE}; {CREATE}")
     del a.environment["RAFTLOG_BENCH_DATABASE"]
     for node in (cluster["b"], cluster["c"]):
         shutil.rmtree(node.directory)

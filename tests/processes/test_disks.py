@@ -10,7 +10,8 @@ import subprocess
 import pytest
 
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster, leader_of
+from raftlog.testing.processes import leader_of
+from tests.hosts import HostCluster
 from tests.processes.recipes import follow
 from tests.services import missing
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
@@ -41,12 +42,10 @@ def tmpfs(tmp_path):
 def cluster(tmp_path, tmpfs):
     options = {"SEGMENT_BYTES": SEGMENT_BYTES, "ELECTION_TIMEOUT": ELECTION_TIMEOUT}
     settings = "tests.processes.disk_settings"
-    with ProcessCluster(3, tmp_path, settings_module=settings, options=options) as cluster:
+    with HostCluster(3, tmp_path, settings_module=settings, options=options) as cluster:
         for node in cluster:
             node.environment[ENVIRONMENT_VARIABLE] = str(tmp_path / f"{node.node_id}.faults.json")
-        cluster.start()
-        cluster.wait_for_leader(TIMEOUT)
-        cluster["b"].manage("migrate", "--run-syncdb", "--verbosity=0")
+        cluster.begin("--run-syncdb")
         yield cluster
 
 
@@ -168,7 +167,7 @@ def test_a_follower_whose_every_sync_outlasts_an_election_timeout_asks_for_no_el
     """Its leader's heartbeats lie unread meanwhile, and the leader is not lost (rule: one disk writer)."""
     options = {"ELECTION_TIMEOUT": 0.5, "STATE_MACHINE": "log"}
     settings = "tests.processes.disk_settings"
-    with ProcessCluster(3, tmp_path, settings_module=settings, options=options) as cluster:
+    with HostCluster(3, tmp_path, settings_module=settings, options=options) as cluster:
         for node in cluster:
             node.environment[ENVIRONMENT_VARIABLE] = str(tmp_path / f"{node.node_id}.faults.json")
         cluster.start()

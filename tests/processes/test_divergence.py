@@ -11,7 +11,7 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_orm import contents
 
 pytestmark = pytest.mark.processes
@@ -29,10 +29,8 @@ from tests.processes.dice.commands import boast, throw, unhash
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("divergence")
-    with ProcessCluster(3, folder, settings_module="tests.processes.dice_settings") as made:
-        made.start()
-        made.wait_for_leader(timeout=BOUND)
-        made["a"].manage("migrate", timeout=120)
+    with HostCluster(3, folder, settings_module="tests.processes.dice_settings") as made:
+        made.begin()
         rows = "[Account(name=f'account {n}', balance=n, paid_in=n) for n in range(20)]"
         made["a"].manage(*SHELL, f"{IMPORTS}; Account.objects.bulk_create({rows})".replace("\n; ", "\n"), timeout=BOUND)
         made.wait_all_applied(timeout=BOUND)

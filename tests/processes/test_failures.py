@@ -3,10 +3,10 @@ table's commands for the failure, and they mend it."""
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.failures import directories as folders
 from tests.processes.failures import members, processes
-from tests.processes.failures.operator import TIMEOUT, Operator
+from tests.processes.failures.operator import Operator
 from tests.processes.failures.provoked import PROVOKED
 from tests.processes.failures.table import read_table
 from tests.processes.frail import NEWER_CODE
@@ -42,12 +42,10 @@ def operators(tmp_path_factory):
 
 
 def start_cluster(folder):
-    cluster = ProcessCluster(3, folder, settings_module="tests.processes.frail_settings", environment={NEWER_CODE: "1"})
+    cluster = HostCluster(3, folder, settings_module="tests.processes.frail_settings", environment={NEWER_CODE: "1"})
     for node in cluster:
         node.environment[ENVIRONMENT_VARIABLE] = str(folder / f"{node.node_id}.faults.json")
-    cluster.start()
-    cluster.wait_for_leader(TIMEOUT)
-    cluster["a"].manage("migrate", "--run-syncdb", "--verbosity=0", "--skip-checks", timeout=TIMEOUT)
+    cluster.begin("--run-syncdb")
     return cluster
 
 

@@ -7,10 +7,10 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.state_machine.features import SUPPORTED as OLD
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 NEW = OLD + 1
 RELEASES = {OLD: "raftlog.testing.node_settings", NEW: "tests.processes.next_release_settings"}
@@ -53,15 +53,14 @@ def stored(node):
 
 
 def test_new_behaviour_begins_everywhere_once_the_last_member_is_upgraded_and_old_code_is_refused(tmp_path):
-    with ProcessCluster(3, tmp_path) as cluster:
+    with HostCluster(3, tmp_path) as cluster:
         a, b, c = cluster
         install(a, NEW)
         install(b, NEW)
-        cluster.start()
-        cluster.migrate()
+        cluster.begin()
         if cluster.wait_for_leader(BOUND) == "c":  # it would never propose a version that it lacks
             tried(a, "raft", "transfer", "a")
-        a.manage("shell", "-v", "0", "-c", WRITE_ONCE)
+        a.shell(WRITE_ONCE)
         line = f"Feature version {OLD}. It rises to {NEW} once these run the newer raftlog: c."
         wait_until(lambda: line in tried(a, "raft", "status"), line)
         cluster.wait_all_applied(BOUND)
@@ -71,7 +70,7 @@ def test_new_behaviour_begins_everywhere_once_the_last_member_is_upgraded_and_ol
         restart(c, NEW)
         wait_for_version(cluster, NEW)
         with pytest.raises(RaftlogError, match="the next release refuses sessions"):
-            c.manage("shell", "-v", "0", "-c", WRITE_ONCE.replace("'x'", "'y'"))
+            c.shell(WRITE_ONCE.replace("'x'", "'y'"))
         cluster.wait_all_applied(BOUND)
         assert stored(a) == stored(b) == stored(c)
         assert stored(c)[::2] == (NEW, 1)

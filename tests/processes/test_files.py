@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_orm_postgresql import cluster_of, node_databases
 from tests.state_machine.files.hosts import tree
 from tests.waiting import wait_until
@@ -84,7 +84,7 @@ def running(cluster):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("files")
-    with running(ProcessCluster(3, directory, settings_module=SETTINGS, options=PATIENT | SHORT_LOG)) as made:
+    with running(HostCluster(3, directory, settings_module=SETTINGS, options=PATIENT | SHORT_LOG)) as made:
         yield made
 
 
@@ -196,7 +196,7 @@ def test_a_member_that_gets_a_snapshot_loses_the_files_that_were_deleted_meanwhi
 def test_files_are_adopted_backed_up_and_restored_to_a_point_in_time(tmp_path):
     options = PATIENT | {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 1}
     with (
-        ProcessCluster(1, tmp_path, settings_module=SETTINGS, options=options) as made,
+        HostCluster(1, tmp_path, settings_module=SETTINGS, options=options) as made,
         contextlib.ExitStack() as stack,
     ):
         node = made["a"]

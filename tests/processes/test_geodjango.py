@@ -9,10 +9,10 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.cluster.contents import differences, read_contents
-from raftlog.testing.processes import ProcessCluster
 from tests import services
+from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 LOADS = """
 import sqlite3
@@ -58,7 +58,7 @@ def python(monkeypatch) -> str:
 
 def test_distances_and_areas_are_alike_on_three_hosts_after_each_has_written(tmp_path, python):
     command = (python, "-m", "django")
-    with ProcessCluster(3, tmp_path, settings_module="tests.processes.atlas_settings", command=command) as cluster:
+    with HostCluster(3, tmp_path, settings_module="tests.processes.atlas_settings", command=command) as cluster:
         settings = cluster["c"].environment["DJANGO_SETTINGS_MODULE"]
         cluster["c"].environment["DJANGO_SETTINGS_MODULE"] = "raftlog.testing.node_settings"  # without SpatiaLite
         cluster.start()
@@ -70,9 +70,9 @@ def test_distances_and_areas_are_alike_on_three_hosts_after_each_has_written(tmp
         cluster.wait_for(lambda found: found["c"], 60, "c answers")
         cluster.migrate()
         for number, node in enumerate(cluster):
-            node.manage("shell", "-v", "0", "-c", WRITES.format(start=6 * number), timeout=120)
+            node.shell(WRITES.format(start=6 * number))
         cluster.wait_all_applied(timeout=120)
-        found = [node.manage("shell", "-v", "0", "-c", QUERIES, timeout=120) for node in cluster]
+        found = [node.shell(QUERIES) for node in cluster]
         assert found[0] == found[1] == found[2]
         assert "'place 3', 'place 4', 'place 5'" in found[0]
         assert found[0].count("place ") > 15

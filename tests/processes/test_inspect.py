@@ -7,10 +7,10 @@ import sqlite3
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_upgrade import BOUND, install, shell
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 TABLE = "upgraded_shop_item"
 
@@ -18,12 +18,10 @@ TABLE = "upgraded_shop_item"
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("inspect")
-    with ProcessCluster(3, folder, settings_module="tests.processes.upgrade.settings") as made:
+    with HostCluster(3, folder, settings_module="tests.processes.upgrade.settings") as made:
         for node in made:
             install(node, "v2")
-        made.start()
-        made.wait_for_leader(timeout=BOUND)
-        made["a"].manage("migrate", "--verbosity=0", timeout=BOUND)
+        made.begin()
         code = "[Item.objects.create(name=f'item {n}', stock=n) for n in range(3)]; add.propose(name='screw', stock=9)"
         shell(made["a"], code)
         made.wait_all_applied(timeout=BOUND)

@@ -2,17 +2,15 @@
 
 import contextlib
 import json
-import sqlite3
 import subprocess
 import sys
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
-from tests.processes.test_write_lock import shell
+from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 ROWS = 12_000  # above the threshold for a large statement
 # Imports the rows in one transaction. It stops before the fragment numbered `stop`, until it reads a line.
@@ -41,16 +39,13 @@ with transaction.atomic(), connection.cursor() as cursor:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProcessCluster(3, tmp_path_factory.mktemp("large"), settings_module="tests.processes.shelf_settings") as made:
-        made.start()
-        made.wait_for_leader(timeout=60)
-        made["a"].manage("migrate", "shelf", "0001", timeout=120)
+    with HostCluster(3, tmp_path_factory.mktemp("large"), settings_module="tests.processes.shelf_settings") as made:
+        made.begin("shelf", "0001")
         yield made
 
 
 def query(node, sql):
-    with contextlib.closing(sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)) as raw:
-        return raw.execute(sql).fetchone()[0]
+    return node.query(sql)[0][0]
 
 
 def counts(cluster, name):
@@ -87,7 +82,7 @@ def test_a_process_that_dies_between_its_fragments_leaves_no_rows_and_no_lock(cl
     with stopped_import(cluster["b"], "lost", stop=5):
         pass
     code = "from tests.processes.shelf.models import Book; Book.objects.create(title='after it')"
-    shell(cluster["c"], code)
+    cluster["c"].shell(code)
     assert (counts(cluster, "lost"), counts(cluster, "after")) == ({0}, {1})
 
 
@@ -99,7 +94,7 @@ from tests.processes.shelf.models import Book
 connection.cursor().executemany("INSERT INTO shelf_book (title, hits) VALUES (%s, 1)", [(n,) for n in range({ROWS})])
 print(Book.objects.filter(hits=1).update(hits=F("hits") + 1))
 """
-    assert shell(cluster["a"], code) == str(ROWS)
+    assert cluster["a"].shell(code) == str(ROWS)
     cluster.wait_all_applied(timeout=120)
     assert {query(node, "SELECT sum(hits) FROM shelf_book") for node in cluster} == {2 * ROWS}
 

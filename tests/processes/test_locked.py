@@ -11,7 +11,7 @@ from benchmarks.nodes import started
 from benchmarks.systems.raftlog import OnHost
 from raftlog import TransactionConflict, retry_on_conflict
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 THREADS = 64  # in four processes
 ACCOUNTS = 2_000

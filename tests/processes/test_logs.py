@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from raftlog.log_fields import PREFIX
-from raftlog.testing.processes import ProcessCluster
 from raftlog.transport.close_codes import BROWSER_ORIGIN
 from raftlog.transport.handshake import PEER_PATH
+from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/reference/logs.md").read_text()
@@ -31,7 +31,7 @@ def node(tmp_path):
     (package / "__init__.py").write_text("")
     (package / "json_lines.py").write_text(example("formatter"))
     (package / "settings.py").write_text("from demo_site.settings import *\n\n" + example("settings"))
-    with ProcessCluster(1, tmp_path / "nodes", settings_module="project.settings") as cluster:
+    with HostCluster(1, tmp_path / "nodes", settings_module="project.settings") as cluster:
         cluster["a"].environment["PYTHONPATH"] += f"{os.pathsep}{tmp_path}"
         cluster.start()
         cluster.wait_for_leader(30)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.torture.writer import Writer
 
 pytestmark = pytest.mark.processes
@@ -21,11 +21,9 @@ def start_new(cluster, *names):
 
 
 def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three_under_load(tmp_path):
-    with ProcessCluster(1, tmp_path, settings_module="benchmarks.site.settings") as cluster:
+    with HostCluster(1, tmp_path, settings_module="benchmarks.site.settings") as cluster:
         a = cluster["a"]
-        cluster.start()
-        cluster.wait_for_leader(TIMEOUT)
-        a.manage("migrate", "--run-syncdb", "--verbosity=0")
+        cluster.begin("--run-syncdb")
         writer = Writer(a.client(), pause=0.005)
         writer.start()
 

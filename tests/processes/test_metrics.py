@@ -11,8 +11,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from raftlog.testing.processes import ProcessCluster
 from raftlog.transport.handshake import PEER_PATH
+from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes
 
@@ -32,16 +32,12 @@ def get(address, **headers):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     options = {"METRICS_TOKEN": TOKEN}
-    with ProcessCluster(
+    with HostCluster(
         3, tmp_path_factory.mktemp("metrics"), settings_module="demo_site.settings", options=options
     ) as cluster:
-        cluster.start()
-        cluster.migrate()
-        cluster["a"].manage(
-            "shell", "-v", "0", "-c",
-            "from demo_site.bank.models import Account\n"
-            "for n in range(20): Account.objects.create(name=str(n), balance=1, paid_in=1)",
-        )  # fmt: skip
+        cluster.begin()
+        cluster["a"].shell("from demo_site.bank.models import Account\n"
+            "for n in range(20): Account.objects.create(name=str(n), balance=1, paid_in=1)")  # fmt: skip
         cluster.wait_all_applied()
         yield cluster
 

@@ -13,9 +13,9 @@ import pytest
 
 from raftlog.runtime import clock
 from raftlog.runtime.write_lock_queue import LEASE
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_orm import contents
-from tests.processes.test_write_lock import finish, shell, start_load
+from tests.processes.test_write_lock import finish, start_load
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
@@ -58,12 +58,10 @@ def schema(node):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("migrations")
-    with ProcessCluster(3, folder, settings_module="tests.processes.shelf_settings") as made:
-        made.start()
-        made.wait_for_leader(timeout=60)
-        made["a"].manage("migrate", "shelf", "0001", timeout=120)
+    with HostCluster(3, folder, settings_module="tests.processes.shelf_settings") as made:
+        made.begin("shelf", "0001")
         create = "from tests.processes.shelf.models import Book; [Book.objects.create(title=f'w{n}') for n in range(9)]"
-        shell(made["a"], create)
+        made["a"].shell(create)
         yield made
 
 
@@ -109,10 +107,10 @@ try:
 except NotMigrated as error:
     print(f"refused: {{error}}")
 """
-    assert "refused: the command 'bank.open_account' uses a table or column that is missing" in shell(node, report)
+    assert "refused: the command 'bank.open_account' uses a table or column that is missing" in node.shell(report)
     assert_alike(cluster)
     node.manage("migrate", "bank", timeout=120)
-    assert shell(node, propose) == "1"
+    assert node.shell(propose) == "1"
     assert_alike(cluster)
     assert all(status["healthy"] for status in cluster.statuses().values())
 

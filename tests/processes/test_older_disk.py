@@ -10,10 +10,10 @@ import pytest
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect, health
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.torture.writer import Writer
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 TIMEOUT = 60  # seconds, on a machine that is busy
 WRITES = 1_000
@@ -50,7 +50,7 @@ def is_whole(statuses, node):
 
 
 def test_it_becomes_whole_by_itself(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
         cluster.start()
         leader = cluster[cluster.wait_for_leader(TIMEOUT)]
         leader.manage("migrate", "--run-syncdb", "--verbosity=0")

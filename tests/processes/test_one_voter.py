@@ -7,7 +7,7 @@ import time
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes
 
@@ -35,7 +35,7 @@ print("found", Group.objects.count(), Account.objects.get(name="shared").balance
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ProcessCluster(1, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
+    with HostCluster(1, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
         cluster["a"].directory.mkdir()
         yield cluster
 
@@ -58,26 +58,26 @@ def test_a_fresh_project_works_without_a_node_process_and_builds_a_deleted_datab
     print(f"migrate: {time.monotonic() - started:.2f} s")
     node.environment["DJANGO_SUPERUSER_PASSWORD"] = "x"
     node.manage("createsuperuser", "--noinput", "--username", "root", "--email", "root@example.com")
-    node.manage("shell", "-v", "0", "-c", ACCOUNT + WRITE.format(name="first", count=3))
-    assert "found 3 3" in node.manage("shell", "-v", "0", "-c", LOOK)
+    node.shell(ACCOUNT + WRITE.format(name="first", count=3))
+    assert "found 3 3" in node.shell(LOOK)
     node.start()
     cluster.wait_for_leader(30)
     delete_database(node)
     # A process that connects meanwhile waits until the node has filled the database from its log.
-    assert "found 3 3" in node.manage("shell", "-v", "0", "-c", LOOK)
+    assert "found 3 3" in node.shell(LOOK)
     assert "bringing it up to date" in node.output()
-    node.manage("shell", "-v", "0", "-c", WRITE.format(name="second", count=3))
+    node.shell(WRITE.format(name="second", count=3))
     assert node.stop() == 0
-    node.manage("shell", "-v", "0", "-c", WRITE.format(name="third", count=3))
+    node.shell(WRITE.format(name="third", count=3))
     delete_database(node)
     # While no node runs, the first process that connects is the node, and fills the database.
-    assert "found 9 9" in node.manage("shell", "-v", "0", "-c", LOOK)
+    assert "found 9 9" in node.shell(LOOK)
 
 
 def test_several_processes_at_once_lose_and_double_nothing_and_raft_run_takes_over(cluster):
     node = cluster["a"]
     node.manage("migrate", "-v0", timeout=120)
-    node.manage("shell", "-v", "0", "-c", ACCOUNT)
+    node.shell(ACCOUNT)
     writers = [shell(node, WRITE.format(name=name, count=60)) for name in "wxyz"]
     try:
         victim = writers.pop()
@@ -93,7 +93,7 @@ def test_several_processes_at_once_lose_and_double_nothing_and_raft_run_takes_ov
             process.communicate()
     assert [output.splitlines()[-1] for output in outputs] == ["wrote 59"] * 3
     cluster.wait_for_leader(30)
-    found = node.manage("shell", "-v", "0", "-c", LOOK).rsplit("found ", 1)[1]
+    found = node.shell(LOOK).rsplit("found ", 1)[1]
     groups, balance = map(int, found.split())
     whole = len([line for line in told if line.endswith("\n")])
     # The killed one was told of so many; one more may have been under way.
@@ -102,7 +102,7 @@ def test_several_processes_at_once_lose_and_double_nothing_and_raft_run_takes_ov
 
 
 def test_without_a_majority_at_hand_the_error_says_how_to_start_the_node(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
         cluster["a"].directory.mkdir()
         with pytest.raises(RaftlogError, match=r"DatabaseMissing: .*manage\.py raft run"):
             cluster["a"].manage("migrate", "-v0")

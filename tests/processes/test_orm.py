@@ -1,14 +1,13 @@
-"""A stock project on three real nodes: migrations, the ORM and atomic blocks, with the leader killed in between."""
+"""A stock project on three real nodes: migrations, the ORM and atomic blocks, with the leader killed in between.
+
+This is the one cluster of processes in the first tier.
+"""
 
 import sqlite3
 
-import pytest
-
 from raftlog.backends.sqlite3.applier import scan
 from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.testing.processes import ProcessCluster
-
-pytestmark = pytest.mark.processes
+from tests.hosts import HostCluster
 
 WRITES = """
 from django.contrib.auth.models import Group, User
@@ -50,14 +49,15 @@ def all_alike(statuses, index):
 
 
 def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
         cluster.start()
         leader = cluster.wait_for_leader(timeout=30)
         cluster["a"].manage("migrate", timeout=120)
         others = [node for node in cluster if node.node_id != leader]
-        run = lambda node, number: node.manage(  # noqa: E731
-            "shell", "-v", "0", "-c", WRITES.format(node=node.node_id, round=number), timeout=90
-        )
+
+        def run(node, number):
+            return node.shell(WRITES.format(node=node.node_id, round=number))
+
         assert "total 2000 10" in run(cluster[leader], 1)
         assert "total 2000 20" in run(others[0], 1)
         cluster[leader].kill()

@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
 from tests import services
 from tests.backends.postgresql import Replica, connect, contents
+from tests.hosts import HostCluster
 from tests.processes.test_orm import WRITES
 from tests.processes.test_snapshots import SMALL
 
@@ -36,9 +36,9 @@ def server():
         yield found
 
 
-def cluster_of(server, path, settings_module="tests.processes.orm_postgresql_settings", **options) -> ProcessCluster:
+def cluster_of(server, path, settings_module="tests.processes.orm_postgresql_settings", **options) -> HostCluster:
     found, prefix = server
-    return ProcessCluster(
+    return HostCluster(
         3,
         path,
         settings_module=settings_module,
@@ -69,9 +69,10 @@ def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path, server)
         leader = cluster.wait_for_leader(timeout=60)
         cluster["a"].manage("migrate", timeout=240)
         others = [node for node in cluster if node.node_id != leader]
-        run = lambda node, number: node.manage(  # noqa: E731
-            "shell", "-v", "0", "-c", WRITES.format(node=node.node_id, round=number), timeout=120
-        )
+
+        def run(node, number):
+            return node.shell(WRITES.format(node=node.node_id, round=number))
+
         assert "total 2000 10" in run(cluster[leader], 1)
         assert "total 2000 20" in run(others[0], 1)
         cluster[leader].kill()

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_orm_postgresql import node_databases
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 SETTINGS = """
 SECRET_KEY = "protects nothing"
@@ -118,7 +118,7 @@ def test_a_node_exits_on_sigterm_although_a_view_never_returns(tmp_path):
     (tmp_path / "stuck_settings.py").write_text(
         "from raftlog.testing.node_settings import *\nROOT_URLCONF = 'stuck'\nALLOWED_HOSTS = ['*']\n"
     )
-    with ProcessCluster(1, tmp_path, settings_module="stuck_settings") as cluster:
+    with HostCluster(1, tmp_path, settings_module="stuck_settings") as cluster:
         node = cluster["a"]
         node.environment["PYTHONPATH"] += f"{os.pathsep}{tmp_path}"
         cluster.start()

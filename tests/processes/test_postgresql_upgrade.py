@@ -11,7 +11,7 @@ from tests.processes.recipes import follow
 from tests.processes.test_orm import WRITES
 from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("versions")
 
 NEEDS_18 = """
 from django.db import connection
@@ -28,20 +28,18 @@ def test_hosts_move_to_a_later_major_version_while_the_others_serve(tmp_path):
     ):
         with connect(old[0]) as raw:
             if raw.info.server_version >= 180_000:
-                pytest.skip("PGPORT must be that of an older server")
+                services.missing("PGPORT must be that of an older server")
         rounds = iter(range(1, 99))
 
         def write_on(node_id):
             code = WRITES.format(node=node_id, round=(number := next(rounds)))
-            assert f"total 2000 {10 * number}" in cluster[node_id].manage("shell", "-v", "0", "-c", code, timeout=120)
+            assert f"total 2000 {10 * number}" in cluster[node_id].shell(code)
 
         def point_to_new_server(node_id):
             path = programs + os.pathsep + os.environ["PATH"]
             cluster[node_id].environment |= {"TEST_POSTGRESQL": json.dumps(new[0]), "PATH": path}
 
-        cluster.start()
-        cluster.wait_for_leader(timeout=60)
-        cluster["a"].manage("migrate", timeout=240)
+        cluster.begin()
         write_on("a")
         point_to_new_server("a")
         follow("upgrade-postgresql", cluster, on="a")  # it replays its log
@@ -53,7 +51,7 @@ def test_hosts_move_to_a_later_major_version_while_the_others_serve(tmp_path):
         assert "with a snapshot" in cluster["b"].log_file.read_text()
 
         # The page warns of this. The last host is back once it is upgraded.
-        cluster["a"].manage("shell", "-v", "0", "-c", NEEDS_18, timeout=120)
+        cluster["a"].shell(NEEDS_18)
         point_to_new_server("c")
         follow("upgrade-postgresql", cluster, on="c")
         write_on("c")

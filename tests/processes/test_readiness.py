@@ -8,8 +8,8 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.storage.markers import REQUESTS
-from raftlog.testing.processes import ProcessCluster
 from tests.backends.postgresql import connect
+from tests.hosts import HostCluster
 from tests.processes.test_metrics import get
 from tests.processes.test_orm_postgresql import cluster_of, node_databases
 from tests.waiting import wait_until
@@ -26,9 +26,8 @@ Account.objects.bulk_create(Account(name=os.urandom(25).hex(), balance=1, paid_i
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProcessCluster(3, tmp_path_factory.mktemp("ready"), settings_module="tests.processes.orm_settings") as made:
-        made.start()
-        made.migrate()
+    with HostCluster(3, tmp_path_factory.mktemp("ready"), settings_module="tests.processes.orm_settings") as made:
+        made.begin()
         yield made
 
 
@@ -76,7 +75,7 @@ def test_a_drained_host_gives_up_leadership_waits_for_requests_and_stays_drained
 
 
 def test_a_new_host_is_not_ready_before_it_has_the_data(cluster):
-    cluster["a"].manage("shell", "-v", "0", "-c", BIG_ROWS)
+    cluster["a"].shell(BIG_ROWS)
     wait_until_ready(*cluster)
     cluster["a"].manage("raft", "compact", "--noinput")
     wanted = cluster["a"].status()["last_applied"]

@@ -11,7 +11,7 @@ from textwrap import indent
 import pytest
 
 from raftlog.testing.processes import free_ports
-from tests.processes.hosts import ROOT, Host
+from tests.processes.projects import ROOT, ProjectHost
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
@@ -69,7 +69,7 @@ def hosts(tmp_path):
         assert f"10.0.0.{number}:8000" in settings
         settings = settings.replace(f"10.0.0.{number}:8000", f"127.0.0.1:{port}")
     settings = f"if not os.environ.get('STOCK'):\n{indent(settings, '    ')}"
-    hosts = {node_id: Host(tmp_path / node_id, node_id, settings) for node_id in "abc"}
+    hosts = {node_id: ProjectHost(tmp_path / node_id, node_id, settings) for node_id in "abc"}
     try:
         yield hosts
     finally:
@@ -89,7 +89,7 @@ def test_the_example_of_the_readme_works_on_three_hosts_with_either_setup(setup,
     for node_ids, arguments in steps(setup):
         if arguments == ["raft", "run"]:
             for host in hosts.values():
-                host.run_node()
+                host.start()
             for host in hosts.values():
                 wait_until(lambda host=host: "listening on" in host.output(), f"{host.node_id} runs")
             wait_until(lambda: "leads in term" in a.run("raft", "status").stdout, "a leader")

@@ -7,12 +7,13 @@ import pytest
 
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import ProcessCluster, free_ports, leader_of
+from raftlog.testing.processes import free_ports, leader_of
 from raftlog.transport.client import NodeClient
+from tests.hosts import HostCluster
 from tests.processes.recipes import change_settings, follow
 from tests.torture.writer import Writer
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 TIMEOUT = 90
 NEW_KEY = "the new secret, which is long enough for a key"
@@ -20,7 +21,7 @@ NEW_KEY = "the new secret, which is long enough for a key"
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
         yield cluster
 
 

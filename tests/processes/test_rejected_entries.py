@@ -11,8 +11,8 @@ import urllib.request
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
 from tests.backends.postgresql import connect
+from tests.hosts import HostCluster
 from tests.processes.gate import OPEN, REJECTS, WAITS
 from tests.processes.test_orm_postgresql import cluster_of, node_databases
 
@@ -109,13 +109,13 @@ def running(request, tmp_path_factory):
         if server:
             cluster = cluster_of(server, directory, settings_module=SETTINGS)
         else:
-            cluster = ProcessCluster(3, directory, settings_module=SETTINGS)
+            cluster = HostCluster(3, directory, settings_module=SETTINGS)
         stack.enter_context(cluster).start()
         cluster.wait_for_leader(timeout=BOUND)
         site = Site(cluster, server)
         statements = [*TABLES[site.vendor], "INSERT INTO ungated VALUES (1, '')"]
         code = f"from tests.processes.gate.views import run\nfor sql in {statements!r}: run(sql)"
-        cluster["a"].manage("shell", "-v", "0", "-c", code, timeout=BOUND)
+        cluster["a"].shell(code)
         for name in "abc":  # opens each process's session
             cluster.wait_all_applied(timeout=BOUND)
             assert site.write(name, "ungated", name) == "ok"

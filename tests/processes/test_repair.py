@@ -7,7 +7,7 @@ import shutil
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.recipes import follow
 from tests.torture.writer import Writer, rows
 
@@ -102,7 +102,7 @@ def recovers_by_itself_after_it_went_back(cluster, node, copy, writer):
 def test_a_damaged_node_is_refused_repaired_and_not_counted_meanwhile(tmp_path):
     options = {"SEGMENT_BYTES": 1 << 16}
     bench_site = "benchmarks.site.settings"
-    with ProcessCluster(3, tmp_path, settings_module=bench_site, options=options) as cluster:
+    with HostCluster(3, tmp_path, settings_module=bench_site, options=options) as cluster:
         cluster.start()
         cluster.wait_for_leader(TIMEOUT)
         home, other, damaged = cluster

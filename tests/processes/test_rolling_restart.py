@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_orm_postgresql import cluster_of, node_databases
 from tests.waiting import wait_until
 
@@ -42,7 +42,7 @@ OPTIONS = {"PROPOSAL_TIMEOUT": 120}  # a busy machine may need more than the def
 @pytest.fixture(params=["sqlite", "postgresql"])
 def cluster(request, tmp_path):
     if request.param == "sqlite":
-        with ProcessCluster(3, tmp_path, settings_module="tests.processes.orm_settings", options=OPTIONS) as made:
+        with HostCluster(3, tmp_path, settings_module="tests.processes.orm_settings", options=OPTIONS) as made:
             yield made
     else:
         with node_databases() as server, cluster_of(server, tmp_path, options=OPTIONS) as made:
@@ -50,9 +50,7 @@ def cluster(request, tmp_path):
 
 
 def test_a_rolling_restart_costs_no_request(cluster, tmp_path):
-    cluster.start()
-    cluster.wait_for_leader(timeout=60)
-    cluster["a"].manage("migrate", "bank", timeout=120)
+    cluster.begin("bank")
     workers = [
         subprocess.Popen(
             [sys.executable, "-c", WORKER, tmp_path, node.node_id], env=node.environment, stdout=subprocess.PIPE

@@ -7,9 +7,9 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.cluster.contents import differences, read_contents
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 MAKE = """
 from django.db import connection
@@ -23,10 +23,9 @@ with connection.cursor() as cursor:
 
 
 def test_a_digest_names_the_host_and_a_repair_makes_the_table_anew(tmp_path):
-    with ProcessCluster(3, tmp_path) as cluster:
-        cluster.start()
-        cluster.migrate()
-        cluster["a"].manage("shell", "-v", "0", "-c", MAKE)
+    with HostCluster(3, tmp_path) as cluster:
+        cluster.begin()
+        cluster["a"].shell(MAKE)
         cluster.wait_all_applied(timeout=60)
         with closing(sqlite3.connect(cluster["c"].database)) as raw:
             raw.execute("INSERT INTO search (rowid, body) VALUES (1, 'by hand')")

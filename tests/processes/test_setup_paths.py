@@ -11,10 +11,10 @@ import pytest
 
 from raftlog.cluster.conditions import STOP
 from raftlog.testing.processes import free_ports
-from tests.processes.hosts import Host
+from tests.processes.projects import ProjectHost
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 # As in README.md; with STOCK set it is the project from before.
 SETTINGS = """
@@ -45,7 +45,7 @@ def hosts(tmp_path):
     subprocess.run([sys.executable, "-m", "django", "startproject", "project", str(template)], check=True, timeout=60)
     members = {name: f"ws://127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
     settings = SETTINGS.replace("MEMBERS_OF_ALL", repr(members))
-    hosts = {name: Host(tmp_path / name, name, settings) for name in "abc"}
+    hosts = {name: ProjectHost(tmp_path / name, name, settings) for name in "abc"}
     try:
         yield hosts
     finally:
@@ -84,7 +84,7 @@ def follow(hosts, printed):
         if command == STOP:
             host.stop()
         elif command == "raft run":
-            host.run_node()
+            host.start()
             wait_until(lambda host=host: "listening on" in host.output() or host.process.poll() == 1, f"{name} runs")
             if host.process.poll() == 1:
                 outputs += follow(hosts, host.output())
@@ -94,8 +94,7 @@ def follow(hosts, printed):
 
 
 def count(host):
-    with closing(sqlite3.connect(f"file:{host.folder / 'db.sqlite3'}?mode=ro", uri=True)) as raw:
-        return raw.execute("SELECT count(*) FROM auth_group").fetchone()[0]
+    return host.query("SELECT count(*) FROM auth_group")[0][0]
 
 
 def assert_well(hosts, rows):
@@ -112,10 +111,10 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
 
     # README's steps for a new project.
     for host in hosts.values():
-        host.run_node()
+        host.start()
     assert a.process.wait(60) == c.process.wait(60) == 1
     assert "has not replicated (10 tables with 548 rows). Nothing was changed" in a.output()
-    assert not (a.folder / "raft").exists()
+    assert not (a.directory / "raft").exists()
     assert steps_of(a.output()) == [("a", "raft init --adopt"), ("a", "raft run")]
     follow(hosts, carry_out(a, "raft init --adopt"))
     assert_well(hosts, 500)
@@ -124,7 +123,7 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     a.stop()
     a.manage("shell", "-c", MAKE.format(name="late", count=300), STOCK="1")
     b.manage("shell", "-c", ORDER)
-    a.run_node()
+    a.start()
     wait_until(lambda: "has diverged" in a.output(), "a has looked at its tables")
     steps = steps_of(a.run("raft", "status").stdout)
     assert steps[:2] == [("a", STOP), ("a", "raft repair --database")]
@@ -139,7 +138,7 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     assert_well(hosts, 800)
     # The others had written a row that a does not have. raftlog names the row when it sets it aside, and keeps a file.
     assert "1 row that a does not have" in " ".join(told)
-    (kept,) = [path for path in b.folder.glob("db.sqlite3.before-*") if not path.name.endswith(("-wal", "-shm"))]
+    (kept,) = [path for path in b.directory.glob("db.sqlite3.before-*") if not path.name.endswith(("-wal", "-shm"))]
     with closing(sqlite3.connect(kept)) as raw:
         assert raw.execute("SELECT count(*) FROM auth_group WHERE name = 'order'").fetchone() == (1,)
 
@@ -159,7 +158,7 @@ def test_a_laptop_needs_one_command(hosts):
     assert refused.returncode != 0
     assert "has not replicated (10 tables with 68 rows)" in refused.stderr
     assert "manage.py raft init --adopt" in refused.stderr
-    assert not (a.folder / "raft").exists()
+    assert not (a.directory / "raft").exists()
     assert steps_of(a.manage("raft", "init", "--adopt", answers="yes\n", ALONE="1")) == [("a", "raft run")]
     a.manage("shell", "-c", ORDER, ALONE="1")
     assert count(a) == 21

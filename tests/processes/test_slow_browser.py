@@ -9,9 +9,9 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from raftlog.channels import TOO_SLOW
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 ENTRIES = 120  # of 900 rows, 70 KB of keys each: more than the sockets of both sides and a queue of 20 hold
 WRITE = f"""
@@ -23,10 +23,8 @@ for n in range({ENTRIES}):
 
 @pytest.fixture
 def node(tmp_path):
-    with ProcessCluster(1, tmp_path, settings_module="tests.processes.changes_settings") as cluster:
-        cluster.start()
-        cluster.wait_for_leader(60)
-        cluster["a"].manage("migrate", "-v0", timeout=200)
+    with HostCluster(1, tmp_path, settings_module="tests.processes.changes_settings") as cluster:
+        cluster.begin()
         yield cluster["a"]
 
 
@@ -55,7 +53,7 @@ def indices(connection):
 def test_a_browser_that_does_not_read_is_closed_and_misses_nothing_when_it_comes_back(node):
     with browser(node) as slow:
         slow.recv(30)
-        node.manage("shell", "-v", "0", "-c", WRITE, timeout=200)
+        node.shell(WRITE)
         seen, why = indices(slow)
     assert (why.code, why.reason) == (TOO_SLOW, "too slow; reconnect with `since`")
     assert 0 < len(seen) < ENTRIES

@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.test_orm import contents
 
 pytestmark = pytest.mark.processes
@@ -31,11 +31,10 @@ for number in range(60):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProcessCluster(
+    with HostCluster(
         3, tmp_path_factory.mktemp("snapshots"), settings_module="tests.processes.orm_settings", options=SMALL
     ) as made:
-        made.start()
-        made.migrate()
+        made.begin()
         yield made
 
 

@@ -12,7 +12,7 @@ from tests.processes.shelf.holder import Application
 from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 TIMEOUT = 4  # PROPOSAL_TIMEOUT
 TABLES = """

@@ -1,7 +1,6 @@
 """Three nodes of the demo site: what a user does with them, and sees."""
 
 import json
-import sqlite3
 import sys
 import urllib.parse
 import urllib.request
@@ -15,7 +14,8 @@ from raftlog.consensus.entries import OPEN_SESSION, client_payload
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, UNKNOWN
-from raftlog.testing.processes import ProcessCluster, leader_of
+from raftlog.testing.processes import leader_of
+from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes
 
@@ -29,38 +29,30 @@ from raftlog.exceptions import ProposalError
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProcessCluster(
+    with HostCluster(
         3, tmp_path_factory.mktemp("nodes"), settings_module="demo_site.settings", command=MANAGE
     ) as cluster:
-        cluster.start()
-        cluster.migrate()
-        cluster.wait_for_leader(30)
+        cluster.begin()
         yield cluster
 
 
 def shell(node, code):
     """Run in `manage.py shell` on that node's host; returns what it printed."""
-    return node.manage("shell", "--no-imports", "-c", IMPORTS + code).strip()
-
-
-def followers_of(cluster):
-    leader = cluster.wait_for_leader(30)
-    return [node for node in cluster if node.node_id != leader]
+    return node.shell(IMPORTS + code)
 
 
 def test_a_command_proposed_on_a_follower_returns_and_the_next_read_there_sees_it(cluster):
-    follower = followers_of(cluster)[0]
+    follower = cluster.followers[0]
     code = "open_account.propose(name='ada', balance=100)\nprint(Account.objects.get(name='ada').balance)"
     assert shell(follower, code) == "100"
     cluster.wait_all_applied(30)
     for node in cluster:
-        with closing(sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)) as raw:
-            assert raw.execute("SELECT balance FROM bank_account WHERE name = 'ada'").fetchall() == [(100,)]
+        assert node.query("SELECT balance FROM bank_account WHERE name = 'ada'") == [(100,)]
 
 
 def test_the_status_names_the_leader_from_any_host(cluster):
     leader = cluster.wait_for_leader(30)
-    one, other = followers_of(cluster)
+    one, other = cluster.followers
     report = json.loads(one.manage("raft", "status", "--json"))
     assert report["leader_id"] == leader
     assert report["voters_answering"] == 3
@@ -69,7 +61,7 @@ def test_the_status_names_the_leader_from_any_host(cluster):
 
 
 def test_the_site_is_served_by_every_node_and_its_forms_propose(cluster):
-    follower = followers_of(cluster)[0]
+    follower = cluster.followers[0]
     browser = urllib.request.build_opener(urllib.request.HTTPCookieProcessor(CookieJar()))
     with closing(browser.open(follower.http_address + "/", timeout=20)) as page:
         text = page.read().decode()

@@ -4,10 +4,11 @@ import urllib.request
 
 import pytest
 
+from tests import services
 from tests.processes.tutorial import NODES, Tutorial
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 OLD = "from catalog.models import Product; print('old', Product.objects.get(name='Old ale').price)"
 COUNT = "from catalog.models import Picture; print('pictures', Picture.objects.count())"
@@ -33,6 +34,7 @@ def test_a_project_with_data_comes_from_startproject_to_three_equal_databases(tm
 
 
 def test_the_shop_tutorial_works_although_its_leader_is_killed(tmp_path):
+    services.program("curl")
     with Tutorial(tmp_path, "docs/tutorial-shop.md") as tutorial:
         kinds = [kind for kind, _, _ in tutorial.blocks]
         assert (kinds.count("prints"), kinds.count("kill"), kinds.count("create")) == (6, 1, 1)

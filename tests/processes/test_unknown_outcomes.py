@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from raftlog.runtime import clock
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes
 
@@ -47,11 +47,8 @@ class App:
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("unknown")
     options = {"PROPOSAL_TIMEOUT": TIMEOUT}
-    with ProcessCluster(3, folder, settings_module="tests.processes.orm_settings", options=options) as made:
-        made.start()
-        made.wait_for_leader(timeout=60)
-        made["a"].manage("migrate", timeout=120)
-        made.wait_all_applied(timeout=60)
+    with HostCluster(3, folder, settings_module="tests.processes.orm_settings", options=options) as made:
+        made.begin()
         yield made
 
 
@@ -67,13 +64,8 @@ def askers(cluster):
 @pytest.fixture
 def leader(cluster):
     """The node that leads, with the others running and level."""
-    for node in cluster:
-        node.resume()
-        if not node.is_running:
-            node.start()
-    name = cluster.wait_for_leader(timeout=60)
-    cluster.wait_all_applied(timeout=60)
-    return cluster[name]
+    cluster.restart_stopped()
+    return cluster.leader
 
 
 @contextmanager

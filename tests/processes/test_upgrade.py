@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import sqlite3
 import subprocess
 import sys
 from pathlib import Path
@@ -11,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.startup import STARTUP
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 CODE = Path(__file__).parent / "upgrade"
 BOUND = 120.0  # seconds for anything
@@ -27,7 +26,7 @@ def install(node, version):
 
 
 def shell(node, code):
-    return node.manage("shell", "-v", "0", "-c", f"{IMPORTS}\n{code}", timeout=BOUND).strip()
+    return node.shell(f"{IMPORTS}\n{code}")
 
 
 def committed(cluster):
@@ -74,18 +73,15 @@ def load_on(nodes):
 
 
 def rows(node):
-    with contextlib.closing(sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)) as raw:
-        return raw.execute("SELECT * FROM upgraded_shop_item ORDER BY id").fetchall()
+    return node.query("SELECT * FROM upgraded_shop_item ORDER BY id")
 
 
 @pytest.fixture
 def cluster(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="tests.processes.upgrade.settings") as made:
+    with HostCluster(3, tmp_path, settings_module="tests.processes.upgrade.settings") as made:
         for node in made:
             install(node, "v1")
-        made.start()
-        made.wait_for_leader(timeout=BOUND)
-        made["a"].manage("migrate", "--verbosity=0", timeout=BOUND)
+        made.begin()
         yield made
 
 

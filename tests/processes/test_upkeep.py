@@ -6,14 +6,14 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.testing.processes import ProcessCluster
 from tests.backends.postgresql import connect
+from tests.hosts import HostCluster
 from tests.processes.test_orm_postgresql import cluster_of, server
 from tests.waiting import wait_until
 
 __all__ = ["server"]  # the fixture
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 BOUND = 120
 WORK = """
@@ -31,7 +31,7 @@ with transaction.atomic():
 
 
 def shell(node, code):
-    return node.manage("shell", "-v", "0", "-c", f"import os\n{code}", timeout=BOUND)
+    return node.shell(f"import os\n{code}")
 
 
 def raft(node, subcommand):
@@ -44,7 +44,7 @@ def files_with_the_secret(cluster):
 
 
 def test_sqlite_hosts_get_statistics_and_forget_deleted_rows(tmp_path):
-    with ProcessCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
         cluster.start()
         leader = cluster.wait_for_leader(BOUND)
         shell(cluster["a"], WORK)

@@ -7,7 +7,7 @@ from tests.packages.__main__ import install
 from tests.packages.packages import PACKAGES
 from tests.processes.tutorial import NODES, Tutorial, wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.long("suites"), pytest.mark.timeout(1200)]
 
 SEARCH = "from wagtail.models import Page; print([page.title for page in Page.objects.search({!r})[:99]])"
 # An editor publishes one page after the other. Each line says how many are saved.

@@ -10,7 +10,7 @@ import pytest
 
 from tests import services
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = """

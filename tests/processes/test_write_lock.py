@@ -12,7 +12,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftlog.runtime.write_lock_queue import LEASE
-from raftlog.testing.processes import ProcessCluster
+from tests.hosts import HostCluster
 from tests.processes.shelf.holder import Application
 from tests.processes.test_orm import contents
 from tests.waiting import wait_until
@@ -38,22 +38,16 @@ def finish(process, timeout=120):
     return json.loads(output.splitlines()[-1])
 
 
-def shell(node, code):
-    return node.manage("shell", "-v", "0", "-c", code, timeout=120).strip()
-
-
 def hits(node):
-    return int(shell(node, "from tests.processes.shelf.models import Book; print(Book.objects.get(title='hot').hits)"))
+    return int(node.shell("from tests.processes.shelf.models import Book; print(Book.objects.get(title='hot').hits)"))
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     folder = tmp_path_factory.mktemp("write-lock")
-    with ProcessCluster(3, folder, settings_module="tests.processes.shelf_settings") as made:
-        made.start()
-        made.wait_for_leader(timeout=60)
-        made["a"].manage("migrate", "shelf", "0001", timeout=120)
-        shell(made["b"], "from tests.processes.shelf.models import Book; Book.objects.create(title='hot')")
+    with HostCluster(3, folder, settings_module="tests.processes.shelf_settings") as made:
+        made.begin("shelf", "0001")
+        made["b"].shell("from tests.processes.shelf.models import Book; Book.objects.create(title='hot')")
         yield made
 
 

@@ -4,18 +4,16 @@ import json
 
 import pytest
 
-from raftlog.testing.processes import NodeProcess, ProcessCluster
+from tests.hosts import Host, HostCluster
 from tests.torture.writer import Writer
 
-pytestmark = pytest.mark.processes
+pytestmark = pytest.mark.long("scenarios")
 
 
 def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_path):
     """`raft certificates` on each host, then wss:// in MEMBERS of one after the other. Then a new secret."""
-    with ProcessCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
-        cluster.start()
-        cluster.wait_for_leader(40)
-        cluster["a"].manage("migrate", "--run-syncdb", "--verbosity=0")
+    with HostCluster(3, tmp_path, settings_module="benchmarks.site.settings") as cluster:
+        cluster.begin("--run-syncdb")
         members = {node.node_id: node.address.replace("ws://", "wss://") for node in cluster}
         for node in cluster:
             node.manage("raft", "certificates")
@@ -58,7 +56,7 @@ def restart_with(cluster, name, members, **options):
     old = cluster[name]
     old.stop()
     old.close()
-    new = NodeProcess(old.options | {"MEMBERS": members} | options, old.directory, old.command, old.environment)
+    new = Host(old.options | {"MEMBERS": members} | options, old.directory, old.command, old.environment)
     cluster.nodes[name] = new
     new.start()
     cluster.wait_for(

@@ -2,7 +2,8 @@
 
 import shutil
 
-from raftlog.testing.processes import NodeProcess, free_ports
+from raftlog.testing.processes import free_ports
+from tests.hosts import Host
 from tests.processes.failures.operator import TIMEOUT
 from tests.processes.failures.provoked import provokes
 
@@ -22,7 +23,7 @@ def host_runs_twice(operator):
     folder = node.directory.with_name("copy-of-c")
     shutil.copytree(node.directory, folder, ignore=shutil.ignore_patterns("*.sock"))
     options = node.options | {"DATA_DIR": str(folder / "raft"), "BIND": f"127.0.0.1:{free_ports(1)[0]}"}
-    copy = operator.cluster.nodes["the copy of c"] = NodeProcess(options, folder, node.command, node.environment)
+    copy = operator.cluster.nodes["the copy of c"] = Host(options, folder, node.command, node.environment)
     copy.environment["RAFTLOG_SQLITE_FILE"] = str(folder / "db.sqlite3")
     copy.start()
     yield "a"

@@ -18,7 +18,7 @@ from raftlog.management.raft.status import show
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED
 from raftlog.state_machine.commands import codec
-from raftlog.testing.processes import NodeProcess, ProcessCluster
+from tests.hosts import Host, HostCluster
 from tests.processes.failures.table import Failure, pattern
 from tests.torture.writer import rows
 
@@ -29,7 +29,7 @@ QUESTION = re.compile(r"Type (?:'(yes)'|that number, ([\d,]+),) to continue: $")
 class Operator:
     """One operator for all failures of test_failures.py, in the test's thread."""
 
-    def __init__(self, cluster: ProcessCluster) -> None:
+    def __init__(self, cluster: HostCluster) -> None:
         self.cluster = cluster
         # The rows that were acknowledged. Each node must have them, once, whatever happened.
         self.written: list[str] = []
@@ -73,10 +73,10 @@ class Operator:
 
     # Actions
 
-    def wait_until_up(self, node: NodeProcess) -> None:
+    def wait_until_up(self, node: Host) -> None:
         self.cluster.wait_for(lambda found: found[node.node_id], TIMEOUT, f"{node.node_id} answers")
 
-    def start_in_vain(self, node: NodeProcess) -> None:
+    def start_in_vain(self, node: Host) -> None:
         """Start a node that ends at once, and says why."""
         node.start()
         assert node.wait(TIMEOUT) == 1, node.output()
@@ -94,7 +94,7 @@ class Operator:
                 code, output = self.run(node, step)
                 assert code == 0, f"{step} on {host} ended with {code}:\n{output}"
 
-    def run(self, node: NodeProcess, line: str) -> tuple[int, str]:
+    def run(self, node: Host, line: str) -> tuple[int, str]:
         """A command line on that host, its questions answered; returns exit code and output."""
         words = shlex.split(line)
         command = [*node.command, *words[2:]] if words[:2] == ["python", "manage.py"] else words
@@ -112,7 +112,7 @@ class Operator:
 
     # Whether all is well
 
-    def write(self, node: NodeProcess) -> None:
+    def write(self, node: Host) -> None:
         session = ClientSession(node.client())
         session.open(TIMEOUT)
         value = f"row {len(self.written)}"
