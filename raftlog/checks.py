@@ -27,7 +27,7 @@ from django.db.utils import load_backend
 
 from raftlog import conf
 from raftlog.aliases import is_second_alias
-from raftlog.backends import ENGINES, RETRY_CONFLICTS
+from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
 from raftlog.backends.sqlite3 import pragmas
@@ -352,7 +352,7 @@ def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
 @check(raftlog_engine=True)
 def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
     """W006: whether requests are retried after a conflict."""
-    middleware = list(django_settings.MIDDLEWARE)
+    middleware = [name for name in django_settings.MIDDLEWARE if name != SERVICE_UNAVAILABLE]
     if RETRY_CONFLICTS in middleware[1:]:
         message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
         yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")

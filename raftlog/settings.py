@@ -18,7 +18,7 @@ from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.db.utils import load_backend
 
 from raftlog.aliases import same_database
-from raftlog.backends import ENGINES, RETRY_CONFLICTS
+from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
@@ -35,8 +35,10 @@ def _wrap(name: str) -> dict[str, Any]:
     apps = list(found.get("INSTALLED_APPS", []))
     if not any(app == "raftlog" or app.startswith("raftlog.apps.") for app in apps):
         found["INSTALLED_APPS"] = [*apps, "raftlog"]
-    if os.environ.get("RAFTLOG_RETRY_CONFLICTS", "").lower() not in ("false", "no", "off", "0"):
-        found["MIDDLEWARE"] = list(dict.fromkeys([RETRY_CONFLICTS, *found.get("MIDDLEWARE", [])]))
+    middleware = list(found.get("MIDDLEWARE", []))
+    retries = os.environ.get("RAFTLOG_RETRY_CONFLICTS", "").lower() in ("true", "yes", "on", "1")
+    first = RETRY_CONFLICTS if retries or RETRY_CONFLICTS in middleware else SERVICE_UNAVAILABLE
+    found["MIDDLEWARE"] = [first, *(name for name in middleware if name not in (first, SERVICE_UNAVAILABLE))]
     alias = os.environ.get("RAFTLOG_DATABASE") or found.get("RAFTLOG", {}).get("DATABASE", "default")
     databases = found.get("DATABASES", {})
     if alias not in databases:

@@ -9,4 +9,5 @@ ENGINES: Final = {
     "django.contrib.gis.db.backends.postgis": "raftlog.backends.postgis",
     "django.contrib.gis.db.backends.spatialite": "raftlog.backends.spatialite",
 }
+SERVICE_UNAVAILABLE: Final = "raftlog.middleware.ServiceUnavailableMiddleware"
 RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"

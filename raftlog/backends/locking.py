@@ -4,8 +4,9 @@ A transaction runs *optimistically*, without the lock, only if raftlog would ret
 statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
 does a retry, unless row locks can prevent its conflict (client/contention.py).
 
-The lock stands for SQLite's own, and is taken at the same moments. A schema change holds it across any number of
-transactions. This is called the schema lock. PostgreSQL uses the leader's lock table instead (postgresql/locking.py).
+The lock stands for SQLite's own, and is taken at the same moments. The exception is the transaction that conflicted,
+whose retry takes it before it reads. A schema change holds it across any number of transactions. This is called the
+schema lock. PostgreSQL uses the leader's lock table instead (postgresql/locking.py).
 """
 
 from __future__ import annotations
@@ -50,27 +51,16 @@ class TransactionWriteLock:
         """Whether take() would do nothing, because the lock was already requested or this log has none."""
         return self._was_asked or self.has_schema_lock or self._log.holds_write_lock
 
-    def at_begin(self) -> None:
-        """Called when an explicit transaction begins. A retry takes the lock before it reads anything."""
-        if self.is_wanted(can_conflict=False):
-            self.take()
-
-    def before_write(self, *, attempt: int, can_conflict: bool) -> None:
+    def before_write(self, *, attempt: int) -> None:
         """Called before the first write.
 
         Args:
             attempt: The attempt number of an autocommit statement, which the backend retries; otherwise 0.
-            can_conflict: Whether another entry could invalidate what the transaction reads or writes.
         """
-        if attempt > 1 or self.is_wanted(can_conflict=can_conflict and not attempt):
-            self.take()
-
-    def is_wanted(self, *, can_conflict: bool) -> bool:
-        """Return whether a transaction should hold the lock for its next statement."""
         work = effects.current()
-        if work is None or not work.can_retry:
-            return can_conflict
-        return work.contention.needs_write_lock(work.attempt)
+        is_wanted = work.contention.needs_write_lock(work.attempt) if work and work.can_retry else not attempt
+        if is_wanted or attempt > 1:
+            self.take()
 
     def take(self, *, is_schema_lock: bool = False) -> None:
         """Take the lock until the transaction ends."""

@@ -187,6 +187,7 @@ class BaseTransaction(ABC):
 
     def raise_if_dead(self) -> None:
         if self._death is not None:
+            effects.note_error(self._death)
             raise type(self._death)(*self._death.args)
 
     def die(self, death: Exception) -> None:
@@ -199,6 +200,7 @@ class BaseTransaction(ABC):
         death = self._death
         self._reset()
         if death is not None:
+            effects.note_error(death)
             raise death
 
     # Statements in autocommit mode
@@ -206,13 +208,14 @@ class BaseTransaction(ABC):
     def alone(self, run: Callable[[], None], parameters: Any = ()) -> None:
         """Run a statement in a transaction of its own, and retry it if it conflicts."""
         is_hot = has_large_values(parameters)  # those are costly to repeat
-        for attempt in range(1, MAX_ATTEMPTS + 1):
-            try:
-                self._run_alone(run, attempt + is_hot)
-                return
-            except TransactionConflict:
-                if attempt == MAX_ATTEMPTS or not self._may_try_again(attempt):
-                    raise
+        with effects.own_retries():
+            for attempt in range(1, MAX_ATTEMPTS + 1):
+                try:
+                    self._run_alone(run, attempt + is_hot)
+                    return
+                except TransactionConflict:
+                    if attempt == MAX_ATTEMPTS or not self._may_try_again(attempt):
+                        raise
 
     @abstractmethod
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:

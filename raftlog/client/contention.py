@@ -36,6 +36,7 @@ class Contention:
         # The rows that the next attempt locks -> whether exclusively.
         self.rows: dict[RowName, bool] = {}
         self._needs_write_lock = False
+        self.transaction: int | None = None  # which transaction of an attempt conflicted last, counted from 1
 
     def note(self, rows: Iterable[RowName], written: Container[str]) -> None:
         """Record a conflict on these rows. `written` has the tables that the transaction writes, in lower case."""

@@ -9,35 +9,48 @@ Rule: retries.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from raftlog.client.contention import Contention
-from raftlog.client.exceptions import ReadNotConfirmed
+from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.exceptions import NotProposed, ProposalError, RaftlogError
+
+ATTEMPTS: Final = 10
 
 # The arguments of ReplicatedStorage.save() -> each name that it has returned, and the last attempt that got it.
 SavedFiles = dict[object, dict[str, int]]
 
 
+class Restart(BaseException):
+    """Ends an attempt that has conflicted, before it does something that would rule out the retry.
+
+    Like KeyboardInterrupt, it is not an Exception, because the code that it passes through has already caught one.
+    """
+
+    def __init__(self, effects: Effects) -> None:
+        self.effects = effects
+
+
 class Effects:
-    """Wraps work that may be retried. The functions below update the fields, which needs no lock."""
+    """Wraps one attempt at some work. The functions below update the fields, which needs no lock."""
 
     def __init__(
         self,
         attempt: int = 1,
-        can_restart: Callable[[], bool] = lambda: True,
         saved: SavedFiles | None = None,
         contention: Contention | None = None,
+        *,
+        can_restart: bool = True,
     ) -> None:
         self.outer: Effects | None = None  # the enclosing scope, if any, to which this one also reports
-        # Whether the work's input can be read again.
         self._can_restart = can_restart
         # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
         self.attempt = attempt  # counted from 1
+        self.transactions = 0  # how many it has begun
         self.contention = contention or Contention()  # shared by all attempts
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
@@ -57,12 +70,23 @@ class Effects:
 
     def __exit__(self, *_: object) -> None:
         _effects.reset(self._token)
-        self._can_restart = lambda: False  # an asyncio task that the work has started may outlive it
+        self._can_restart = False  # an asyncio task that the work has started may outlive it
 
     @property
     def can_retry(self) -> bool:
         """Whether the work would be run again if a transaction conflicted now."""
-        return not self.count and self._can_restart()
+        return not self.count and self._can_restart
+
+    @property
+    def must_retry(self) -> bool:
+        """Whether the work has met a conflict, even if it caught the exception, and will be run again."""
+        return self.has_conflicted and self.can_retry and self.attempt < ATTEMPTS
+
+    @property
+    def retries_under_lock(self) -> bool:
+        """Whether the newest transaction is the one that conflicted in the last attempt, and needs the write lock."""
+        is_the_same = self.contention.transaction in (None, self.transactions)
+        return self.can_retry and is_the_same and self.contention.needs_write_lock(self.attempt)
 
     def note_final_effect(self) -> None:
         self.count += 1
@@ -74,7 +98,7 @@ _effects: ContextVar[Effects | None] = ContextVar("raftlog_effects", default=Non
 
 
 def current() -> Effects | None:
-    """Return the effects of the current work, or None if nothing would retry it."""
+    """Return the effects of the current work, or None outside any."""
     return _effects.get()
 
 
@@ -83,6 +107,20 @@ def note_final_effect() -> None:
     effects = _effects.get()
     if effects is not None:
         effects.note_final_effect()
+
+
+def to_retry() -> Effects | None:
+    """Return the current work, or one that encloses it, if it must be retried."""
+    effects = _effects.get()
+    while effects is not None and not effects.must_retry:
+        effects = effects.outer
+    return effects
+
+
+def restart_if_conflicted() -> None:
+    """Called before a write. Raises Restart if to_retry() finds any work."""
+    if (effects := to_retry()) is not None:
+        raise Restart(effects)
 
 
 def note_destroyed_file() -> None:
@@ -97,7 +135,27 @@ def note_conflict() -> None:
     """Record that a transaction conflicted."""
     effects = _effects.get()
     if effects is not None:
-        effects.has_conflicted = True
+        effects.has_conflicted, effects.contention.transaction = True, effects.transactions
+
+
+def note_error(error: Exception) -> None:
+    """Record an error if it is a conflict. The thread that aborted the transaction may not be the work's own."""
+    if isinstance(error, TransactionConflict):
+        note_conflict()
+
+
+@contextmanager
+def own_retries() -> Iterator[None]:
+    """Wrap code that retries its conflicts itself. They count for the current work only if it finally raises one."""
+    effects = _effects.get() or Effects()
+    before = effects.has_conflicted, effects.contention.transaction
+    try:
+        yield
+    except TransactionConflict:
+        before = True, effects.transactions
+        raise
+    finally:
+        effects.has_conflicted, effects.contention.transaction = before
 
 
 def note_failure(error: BaseException) -> None:
@@ -111,6 +169,7 @@ def note_failure(error: BaseException) -> None:
 @contextmanager
 def proposing() -> Iterator[None]:
     """Wrap the proposal of a command, which counts as irreversible unless it never reached the log."""
+    restart_if_conflicted()
     try:
         yield
     except BaseException as error:

@@ -8,15 +8,16 @@ from __future__ import annotations
 import functools
 import random
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from typing import Any, Final, ParamSpec, TypeVar
 
 from asgiref.sync import iscoroutinefunction
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
+from raftlog.client import effects
 from raftlog.client.contention import Contention
-from raftlog.client.effects import Effects, SavedFiles
+from raftlog.client.effects import Effects, Restart, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
 from raftlog.runtime import clock
@@ -24,7 +25,6 @@ from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
 from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
 
-ATTEMPTS: Final = 10
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25
 
@@ -36,7 +36,7 @@ Result = TypeVar("Result")
 
 
 def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
-    """Decorate a function so that it is retried, for up to ten attempts, if it raises `TransactionConflict`.
+    """Decorate a function so that it is retried, for up to ten attempts, if one of its transactions conflicts.
 
     It is not retried once it has done something irreversible: committed a transaction, proposed a command or written to
     another database. In asynchronous code, decorate the synchronous function that `sync_to_async()` calls.
@@ -59,22 +59,36 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
     @functools.wraps(function)
     def wrapper(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
         refuse_inside_atomic(function.__qualname__)
-        contention = Contention(function)
-        saved: SavedFiles = {}
-        for attempt in range(1, ATTEMPTS + 1):
-            with Effects(attempt, saved=saved, contention=contention) as effects, other_databases_watched(effects):
-                try:
-                    return function(*args, **kwargs)
-                except TransactionConflict:
-                    if effects.count:
-                        raise
-                    forget_keys(effects.inserted)
-                    if attempt == ATTEMPTS:
-                        raise
-            pause(attempt)
-        raise AssertionError("the last attempt neither returned nor raised: this is a bug in raftlog")
+        return run_with_retries(lambda: function(*args, **kwargs), Contention(function))
 
     return wrapper
+
+
+def run_with_retries(work: Callable[[], Result], contention: Contention) -> Result:
+    """Call `work` until an attempt meets no conflict, has had an irreversible effect, or is the last.
+
+    A conflict counts even if the work catches it, and returns a result or raises another exception instead.
+    """
+    saved: SavedFiles = {}
+    attempt = 1
+    while True:
+        with Effects(attempt, saved, contention) as this, writes_watched(this):
+            try:
+                result = work()
+                if not this.must_retry:
+                    return result
+            except Restart as restart:
+                if restart.effects is not this:
+                    raise
+            except Exception as error:
+                this.has_conflicted |= isinstance(error, TransactionConflict)
+                if not this.must_retry:
+                    raise
+            finally:
+                if this.has_conflicted and not this.count:
+                    forget_keys(this.inserted)
+        pause(attempt)
+        attempt += 1
 
 
 def refuse_inside_atomic(name: str) -> None:
@@ -94,22 +108,39 @@ def pause(attempt: int) -> None:
 
 
 @contextmanager
-def other_databases_watched(effects: Effects) -> Iterator[None]:
-    """Count writes to unreplicated databases as irreversible effects, because a conflict does not roll them back."""
-
-    def watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-        if may_write(sql, context["connection"].vendor):
-            effects.note_final_effect()
-        return execute(sql, params, many, context)
-
-    with ExitStack() as stack:
-        for connection in connections.all():
-            if not port_of(connection).captures:
-                stack.enter_context(connection.execute_wrapper(watch))
+def writes_watched(work: Effects) -> Iterator[None]:
+    """Pass the statements of this thread's connections through _watch()."""
+    watched = [
+        connection.execute_wrappers
+        for connection in connections.all()
+        if _watch not in connection.execute_wrappers and (work.can_retry or not port_of(connection).captures)
+    ]
+    for wrappers in watched:
+        wrappers.append(_watch)
+    try:
         yield
+    finally:
+        for wrappers in watched:  # execute_wrapper() would remove the last one, which a signal handler may have added
+            wrappers.remove(_watch)
+
+
+def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+    """Keep a write from ruling out a retry that is or may become necessary.
+
+    After a conflict, the next write ends the attempt. A write to an unreplicated database is irreversible, because a
+    conflict does not roll it back, so open transactions first take the locks that prevent their conflicts.
+    """
+    connection, work = context["connection"], effects.current()
+    is_replicated = port_of(connection).captures
+    if work is not None and (not is_replicated or effects.to_retry()) and may_write(sql, connection.vendor):
+        effects.restart_if_conflicted()
+        for each in connections.all(initialized_only=True) if work.can_retry else ():
+            port_of(each).rule_out_conflicts()
+        work.note_final_effect()
+    return execute(sql, params, many, context)
 
 
 def may_write(sql: str, vendor: str) -> bool:
-    """Return whether a statement on an unreplicated database may change rows."""
+    """Return whether a statement may change rows."""
     words = Words(sqlite_tokens(sql) if vendor == "sqlite" else postgresql_tokens(sql))
     return words[words.main_keyword()] not in _HARMLESS or words.has(("(",), ("INSERT", "UPDATE", "DELETE", "MERGE"))

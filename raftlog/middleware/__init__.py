@@ -2,5 +2,6 @@
 
 from raftlog.middleware.conflicts import RetryConflictsMiddleware
 from raftlog.middleware.idempotency import IdempotencyMiddleware
+from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
 
-__all__ = ["IdempotencyMiddleware", "RetryConflictsMiddleware"]
+__all__ = ["IdempotencyMiddleware", "RetryConflictsMiddleware", "ServiceUnavailableMiddleware"]

@@ -1,4 +1,4 @@
-"""Builds the response to a request that this host could not serve: 503 if another host may take it, otherwise 500.
+"""Answers a request that this host could not serve: 503 if another host may take it, otherwise 500.
 
 A load balancer may resend a request after a 503, so that status is used only if nothing was changed or the method is
 idempotent (RFC 9110, 9.2.2). The logged warning quotes the error, which tells the operator what to do.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from django.conf import settings
@@ -19,6 +20,7 @@ from django.utils.translation import gettext as _
 
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import DatabaseMissing, ReadNotConfirmed
+from raftlog.client.retry import writes_watched
 from raftlog.exceptions import (
     CommandNotSupported,
     ConfigurationChangeRefused,
@@ -42,6 +44,45 @@ PAGE: Final = """<!doctype html>
 <body><h1>{title}</h1><p>{detail}</p></body>
 </html>
 """
+
+
+class ServiceUnavailableMiddleware:
+    """Answers 503 if a request cannot use the database, because the local node is down or there is no leader.
+
+    The response has `Retry-After`, so that a load balancer can send the request to another host, and uses your
+    `503.html` template if there is one. Put the middleware first in `MIDDLEWARE`, so that it also covers the others.
+
+    It is synchronous, because it uses the same database connections as the views.
+    """
+
+    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
+        self.get_response = get_response
+
+    def __call__(self, request: HttpRequest) -> HttpResponse:
+        with Effects(can_restart=False) as effects, writes_watched(effects):
+            request.raftlog_effects = effects  # type: ignore[attr-defined]
+            response = self.respond(request)
+        if effects.failure is not None and is_unavailable(effects.failure) and is_due_to_failure(request, response):
+            return unavailable(request, effects.failure, effects)
+        return response
+
+    def respond(self, request: HttpRequest) -> HttpResponse:
+        return self.get_response(request)
+
+    def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
+        request.raftlog_has_raised = True  # type: ignore[attr-defined]
+        effects: Effects = request.raftlog_effects  # type: ignore[attr-defined]
+        return unavailable(request, exception, effects) if is_unavailable(exception) else None
+
+
+def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
+    """Return whether a failed query outside the view, such as saving the session, can explain the response."""
+    if hasattr(request, "raftlog_has_raised"):
+        return False
+    if response.status_code == 400:  # Django mistakes a session that cannot be saved for a deleted one
+        session = getattr(request, "session", None)
+        return session is not None and (session.modified or settings.SESSION_SAVE_EVERY_REQUEST)
+    return response.status_code == 500
 
 
 def is_unavailable(error: BaseException | None) -> bool:

@@ -159,6 +159,9 @@ class BackendPort:
     def fetch_open_results(self) -> None:
         """Fetch the rest of every open result, so that the next query reads the newest state."""
 
+    def rule_out_conflicts(self) -> None:
+        """Take the locks that an optimistic transaction has gone without, or raise its conflict now."""
+
     def reads_confirmed(self, as_of: float) -> None:
         """This host has every row committed by `as_of` (monotonic), so the next query need not ask the leader."""
 

@@ -1,17 +1,23 @@
 """A function or request runs again after a conflict, unless that would repeat a final effect (rule: retries)."""
 
 import contextvars
-from contextlib import nullcontext
+import io
+from contextlib import nullcontext, suppress
 from pathlib import Path
+from tempfile import SpooledTemporaryFile
 from unittest.mock import Mock
 
 import pytest
+from asgiref.sync import async_to_sync, sync_to_async
 from django.core.files.uploadedfile import SimpleUploadedFile
+from django.core.files.uploadhandler import TemporaryFileUploadHandler
+from django.core.handlers.asgi import ASGIHandler, ASGIRequest
 from django.db import IntegrityError, OperationalError, connections, models, transaction
 from django.db.transaction import TransactionManagementError
-from django.http import HttpResponse, StreamingHttpResponse
-from django.test import Client, override_settings
+from django.http import HttpResponse, QueryDict, StreamingHttpResponse
+from django.test import AsyncRequestFactory, Client, override_settings
 from django.urls import path
+from rest_framework.decorators import api_view
 
 from raftlog import retry_on_conflict
 from raftlog.backends.locking import TransactionWriteLock
@@ -132,17 +138,92 @@ def view(request):
     return HttpResponse("fine")
 
 
-def moving_view(request):
-    Path(request.FILES["file"].temporary_file_path()).unlink()  # as FileSystemStorage does
-    RUNS.append("moved")
-    insert_word("moved")
+def pop_field(request):
+    request.POST._mutable = True
+    return request.POST.pop("word", None)
+
+
+def rename(request):
+    request.FILES["file"].name = f"user7-{request.FILES['file'].name}"
+    return request.FILES["file"].name
+
+
+def move(request):
+    request.upload_handlers = [TemporaryFileUploadHandler(request)]
+    stored = Path(request.FILES["file"].temporary_file_path())
+    content = stored.read_bytes()
+    stored.unlink()  # as FileSystemStorage does
+    return content
+
+
+def pop_file(request):
+    with request.FILES.pop("file")[0] as file:
+        return file.read()
+
+
+def read_as_text(request):
+    with io.TextIOWrapper(request.FILES["file"].file) as text:  # this closes the upload
+        return text.read()
+
+
+def read_stream(request):
+    return len(request.read())
+
+
+def pop_query(request):
+    request.GET._mutable = True
+    return request.GET.pop("query", None), request.META.pop("QUERY_STRING")
+
+
+CHANGES = {each.__name__: each for each in (pop_field, rename, move, pop_file, read_as_text, read_stream, pop_query)}
+
+
+def changing_view(request, name):
+    RUNS.append(CHANGES[name](request))
+    insert_word(name)
     return HttpResponse("fine")
 
 
-def reading_view(request):
-    RUNS.append(request.read())
+def reading_more_view(request):
+    reads = [lambda: [request.read(5)], lambda: [request.readline(), request.readline()], lambda: [request.read()]]
+    RUNS.append(reads[len(RUNS)]())
     insert_word("read")
     return HttpResponse("fine")
+
+
+def reading_input_view(request):
+    RUNS.append(request.META["wsgi.input"].read(int(request.META["CONTENT_LENGTH"])))
+    insert_word("read")
+    return HttpResponse("fine")
+
+
+@api_view(["POST"])
+def rest_view(request):
+    if isinstance(request.data, QueryDict):
+        request.data._mutable = True
+    RUNS.append(request.data.pop("words", None))
+    insert_word("rest")
+    return HttpResponse("fine")
+
+
+def own_loop_view(request):
+    RUNS.append("runs")
+    while True:
+        with suppress(TransactionConflict):
+            insert_word("word")
+            return HttpResponse("fine")
+
+
+async def swallowing_async_view(request):
+    """Its second write comes after a conflict, and must get through the event loop to the middleware."""
+    return await sync_to_async(own_loop_view)(request)
+
+
+def violating_view(request):
+    RUNS.append("runs")
+    with suppress(IntegrityError), connections[ALIAS].cursor() as cursor:
+        cursor.execute(INSERT)
+    return HttpResponse(status=409)
 
 
 def streaming_view(request):
@@ -162,18 +243,18 @@ def marking_view(request):
     return HttpResponse("fine")
 
 
-def swallowing_view(request):
+def swallowing_view(request, status):
     RUNS.append("runs")
     try:
-        insert_word("swallowed")
+        insert_word("word")
     except OperationalError:
-        return HttpResponse("bad", status=400)
+        return HttpResponse("bad", status=status)
     return HttpResponse("fine")
 
 
 def writing_view(request):
     RUNS.append("runs")
-    insert_word("unseen")
+    insert_word("word")
     return HttpResponse("fine")
 
 
@@ -191,11 +272,16 @@ class WritesAfterwards:
 
 urlpatterns = [
     path("form/", view),
-    path("move/", moving_view),
-    path("read/", reading_view),
+    path("change/<name>/", changing_view),
+    path("read-more/", reading_more_view),
+    path("read-input/", reading_input_view),
+    path("rest/", rest_view),
+    path("own-loop/", own_loop_view),
+    path("swallow-async/", swallowing_async_view),
+    path("violate/", violating_view),
     path("stream/", streaming_view),
     path("mark/", marking_view),
-    path("swallow/", swallowing_view),
+    path("swallow/<int:status>/", swallowing_view),
     path("write/", writing_view),
 ]
 RETRY = "raftlog.middleware.RetryConflictsMiddleware"
@@ -225,31 +311,6 @@ def test_a_request_is_run_again_with_its_uploads(database):
 
 
 @requests_settings
-def test_a_request_with_a_small_body_is_run_again(database):
-    conflicts(database, 1)
-    response = post("/read/", b"read at once", content_type="application/json")
-    assert response.content == b"fine"
-    assert RUNS == [b"read at once"] * 2
-
-
-@requests_settings
-def test_a_request_with_a_large_body_is_not_run_again(database):
-    conflicts(database, 1)
-    with override_settings(DATA_UPLOAD_MAX_MEMORY_SIZE=5):
-        response = post("/read/", b"read at once", content_type="application/json")
-    assert response.status_code == 500
-    assert RUNS == [b"read at once"]
-
-
-@requests_settings
-@override_settings(FILE_UPLOAD_HANDLERS=["django.core.files.uploadhandler.TemporaryFileUploadHandler"])
-def test_a_request_whose_upload_was_moved_away_is_not_run_again(database):
-    conflicts(database, 1)
-    assert post("/move/", {"file": SimpleUploadedFile("f.txt", b"content")}).status_code == 500
-    assert RUNS == ["moved"]
-
-
-@requests_settings
 def test_a_streaming_response_is_not_run_again(database):
     conflicts(database, 1)
     response = Client().get("/stream/")
@@ -266,20 +327,90 @@ def test_each_run_gets_the_request_without_changes_of_earlier_runs(database):
     assert words(database) == ["marked"]
 
 
+@pytest.fixture(params=["WSGI", "ASGI"])
+def send(request, settings):
+    """post(), under each kind of server."""
+    settings.ROOT_URLCONF, settings.MIDDLEWARE = __name__, [RETRY]
+    return post if request.param == "WSGI" else post_to_asgi
+
+
+def post_to_asgi(url, data=None, **options):
+    """Unlike AsyncClient, this gives the request a stored body, as Django's ASGI handler does."""
+    built = AsyncRequestFactory().post(url, data, **options)
+    with SpooledTemporaryFile(100) as body:
+        body.write(built.read())
+        body.seek(0)
+        request = ASGIRequest(built.scope, body)
+        response = async_to_sync(ASGIHandler().get_response_async)(request)
+        request.close()
+    return response
+
+
+@pytest.mark.parametrize("size", [10, 300_000])
+@pytest.mark.parametrize("name", CHANGES)
+def test_each_attempt_gets_the_form_that_the_client_sent(database, send, settings, name, size):
+    """The attempts agree with a request that does not conflict. The larger upload is kept in temporary files."""
+    settings.FILE_UPLOAD_MAX_MEMORY_SIZE = settings.DATA_UPLOAD_MAX_MEMORY_SIZE = 1000
+    for count in (0, 2):
+        conflicts(database, count)
+        form = {"word": "w", "file": SimpleUploadedFile("f.txt", b"x" * size)}
+        assert send(f"/change/{name}/?query=q", form).content == b"fine"
+    assert RUNS[0]
+    assert RUNS[1:] == [RUNS[0]] * 3
+
+
+def test_a_retry_may_read_further_than_the_attempt_before_it(database, send, settings):
+    settings.FILE_UPLOAD_MAX_MEMORY_SIZE = settings.DATA_UPLOAD_MAX_MEMORY_SIZE = 5
+    conflicts(database, 2)
+    assert send("/read-more/", b"one\ntwo\nthree", content_type="text/plain").content == b"fine"
+    assert RUNS == [[b"one\nt"], [b"one\n", b"two\n"], [b"one\ntwo\nthree"]]
+
+
 @requests_settings
-def test_a_request_whose_view_hides_the_conflict_is_run_again(database):
+def test_a_retry_can_read_the_stream_of_the_wsgi_server(database):
     conflicts(database, 1)
-    assert post("/swallow/").content == b"fine"
+    assert post("/read-input/", b"raw", content_type="text/plain").content == b"fine"
+    assert RUNS == [b"raw"] * 2
+
+
+@pytest.mark.parametrize("kind", ["json", "multipart"])
+def test_each_attempt_of_a_rest_framework_view_gets_the_data(database, send, kind):
+    conflicts(database, 1)
+    options = {"content_type": "application/json"} if kind == "json" else {}
+    assert send("/rest/", {"words": ["a", "b"]}, **options).content == b"fine"
+    assert RUNS == [["a", "b"]] * 2
+
+
+@pytest.mark.parametrize("url", ["/swallow/200/", "/swallow/400/", "/swallow-async/", "/own-loop/"])
+def test_a_request_whose_view_hides_the_conflict_is_run_again(database, send, url):
+    conflicts(database, 1)
+    assert send(url).content == b"fine"
+    assert (RUNS, words(database)) == (["runs"] * 2, ["word"])
+
+
+@pytest.mark.parametrize("url", ["/write/", "/swallow/200/"])
+def test_a_middleware_that_writes_after_the_view_does_not_prevent_the_retry(database, send, settings, caplog, url):
+    settings.MIDDLEWARE = [RETRY, f"{__name__}.WritesAfterwards"]
+    conflicts(database, 1)
+    assert send(url).content == b"fine"
     assert RUNS == ["runs"] * 2
+    assert words(database) == ["log", "word"]
+    assert [record for record in caplog.records if record.name == "django.request"] == []
 
 
 @requests_settings
-def test_a_request_is_not_run_again_after_a_middleware_has_written(database):
-    conflicts(database, 1)
-    with override_settings(MIDDLEWARE=[RETRY, f"{__name__}.WritesAfterwards"]):
-        assert post("/write/").status_code == 500
+def test_a_statement_that_is_retried_by_itself_does_not_repeat_the_request(database, write_locks):
+    write_locks()
+    database.local_transaction.log.apply_results = [ApplyStatus.CONFLICT, *[ApplyStatus.INTEGRITY] * 2]
+    assert post("/violate/").status_code == 409
     assert RUNS == ["runs"]
-    assert words(database) == ["log"]
+
+
+@override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=["raftlog.middleware.ServiceUnavailableMiddleware"])
+def test_without_the_retry_middleware_a_view_runs_once_and_takes_the_write_lock(database, write_locks):
+    events = write_locks(conflicts=1)
+    assert post("/write/").status_code == 500
+    assert (RUNS, events) == (["runs"], ["write lock", "commit", "end"])
 
 
 @requests_settings
@@ -421,7 +552,7 @@ def test_a_task_that_outlives_its_request_is_not_optimistic(database, write_lock
 
 def test_work_whose_input_cannot_be_read_again_is_not_optimistic(database, write_locks):
     events = write_locks()
-    with Effects(can_restart=lambda: False), transaction.atomic(ALIAS):
+    with Effects(can_restart=False), transaction.atomic(ALIAS):
         database.run(UPDATE)
     assert events == ["write lock", "commit", "end"]
 
@@ -472,3 +603,38 @@ def test_a_function_takes_the_write_lock_after_its_first_commit(database, write_
 
     work()
     assert events == ["commit", "write lock", "commit", "end"]
+
+
+def test_a_transaction_that_only_reads_takes_no_lock_after_an_earlier_commit_or_in_a_retry(database, write_locks):
+    events = write_locks(conflicts=1)
+
+    def read():
+        with transaction.atomic(ALIAS):
+            database.run(READ)
+            events.append("read")
+
+    @retry_on_conflict
+    def work():
+        read()
+        transaction.atomic(ALIAS)(database.run)(UPDATE)
+        read()
+
+    work()
+    assert events == ["read", "commit", "read", "write lock", "commit", "end", "read"]
+
+
+def test_an_open_transaction_takes_the_write_lock_before_a_write_to_another_database(database, write_locks):
+    events = write_locks()
+
+    @retry_on_conflict
+    def work():
+        with transaction.atomic(ALIAS), connections["default"].cursor() as cursor:
+            database.run(UPDATE)
+            cursor.execute("SELECT 1")
+            events.append("writes elsewhere")
+            cursor.execute("CREATE TABLE IF NOT EXISTS elsewhere (a)")
+            events.append("has written")
+
+    work()
+    assert events == ["writes elsewhere", "write lock", "has written", "commit", "end"]
+    assert database.run(READ) == [(2,)]

@@ -115,8 +115,8 @@ def running(tmp_path_factory, django_db_blocker):
         yield node
 
 
-@pytest.fixture
-def node(running):
+@pytest.fixture(params=["ServiceUnavailableMiddleware", "RetryConflictsMiddleware"])
+def node(request, running):
     running.unavailable = False
     running.answer_unknown = lambda payloads: False
     NODE[:] = [running]
@@ -125,7 +125,7 @@ def node(running):
         ALLOWED_HOSTS=["*"],
         SESSION_ENGINE=__name__,
         MIDDLEWARE=[
-            "raftlog.middleware.RetryConflictsMiddleware",
+            f"raftlog.middleware.{request.param}",
             "django.contrib.sessions.middleware.SessionMiddleware",
         ],
     ):

@@ -57,7 +57,7 @@ ContentType.objects.filter(app_label="new").update(model="changed")
 assert any(str(query).startswith('UPDATE "django_content_type"') for query in seen), seen
 assert connection.ops.is_own and connection.ops.compiler_module.startswith("raftlog.")
 assert settings.STORAGES["default"]["BACKEND"] == "raftlog.files.ReplicatedStorage"
-assert settings.MIDDLEWARE == ["raftlog.middleware.RetryConflictsMiddleware"]
+assert settings.MIDDLEWARE == ["raftlog.middleware.ServiceUnavailableMiddleware"]
 """
 
 

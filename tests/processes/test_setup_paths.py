@@ -22,7 +22,7 @@ import os
 
 if not os.environ.get("STOCK"):
     INSTALLED_APPS += ["raftlog"]
-    MIDDLEWARE.insert(0, "raftlog.middleware.RetryConflictsMiddleware")
+    MIDDLEWARE.insert(0, "raftlog.middleware.ServiceUnavailableMiddleware")
     DATABASES["default"]["ENGINE"] = "raftlog.backends.sqlite3"
 RAFTLOG = {"NODE_ID": "a"} | ({} if os.environ.get("ALONE") else {"MEMBERS": MEMBERS_OF_ALL})
 """

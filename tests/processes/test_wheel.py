@@ -15,7 +15,7 @@ pytestmark = pytest.mark.long("scenarios")
 ROOT = Path(__file__).parents[2]
 SETTINGS = """
 INSTALLED_APPS += ["raftlog", "raftlog.contrib.sequences"]
-MIDDLEWARE = ["raftlog.middleware.RetryConflictsMiddleware", *MIDDLEWARE]
+MIDDLEWARE = ["raftlog.middleware.ServiceUnavailableMiddleware", *MIDDLEWARE]
 DATABASES = {"default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}
 """
 USE = """

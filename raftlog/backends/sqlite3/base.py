@@ -188,6 +188,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def table_reader(self) -> TableReader:
         return TableReader(self.alias, Path(self._path))
 
+    def rule_out_conflicts(self) -> None:
+        if self.connection is not None:
+            self.local_transaction.take_write_lock()
+
     def fetch_open_results(self) -> None:
         if self.connection is not None:
             self.connection.transaction.read_ahead()

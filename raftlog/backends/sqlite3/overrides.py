@@ -139,7 +139,7 @@ class SQLInsertCompiler(InsertsWithKeys):
         is_plain = query.on_conflict is None and list(returning_fields or ()) in ([], returnable)
         self._is_simple = is_plain and not self.connection.in_atomic_block
         work, key = effects.current(), query.get_meta().auto_field
-        if work is not None and not work.count and key is not None and key not in query.fields:
+        if work is not None and work.can_retry and key is not None and key not in query.fields:
             work.inserted += query.objs
         try:
             return super().execute_sql(returning_fields)

@@ -117,6 +117,7 @@ class Pausing:
         if self._transaction.state is not State.IDLE:
             self._transaction.die(interruption)
         self._limit = None
+        effects.note_conflict()
         raise interruption from error
 
     # Pausing and resuming

@@ -116,14 +116,15 @@ class Transaction(BaseTransaction):
         """Begin an application's transaction. Raises like start_writing(), in which case there is none."""
         self.state, self._locked_at_once = State.BEGUN, locks_at_once
         self.freshness.begin_work()
+        if (work := effects.current()) is not None:
+            work.transactions += 1
         try:
             if locks_at_once:
                 self._wait(self.cluster.take)
                 self.start_writing()
-            elif (work := effects.current()) and (work.count or work.contention.needs_write_lock(work.attempt)):
-                if not work.count:  # or it would make the holders of these rows conflict in turn
-                    self.row_locks.take(work.contention)
-                # A conflict would waste a retry, or leave the request half done. SQLite itself would not wait yet.
+            elif work is not None and work.retries_under_lock:
+                self.row_locks.take(work.contention)  # or it would make the holders of these rows conflict in turn
+                # Another conflict would waste the retry. SQLite itself would not wait yet.
                 with suppress(DatabaseLocked):
                     self._wait(self.cluster.take)
         except BaseException:
@@ -208,7 +209,7 @@ class Transaction(BaseTransaction):
         self.read_ahead()
         self.file.check()
         if not self.applies:
-            self._wait(self.cluster.before_write, attempt=attempt, can_conflict=True)
+            self._wait(self.cluster.before_write, attempt=attempt)
         if self.state is State.BEGUN and (self.cluster.held or not attempt):  # see _run_alone() for single statements
             self.wait_until_fresh(writes=True)
         self._take_hosts_write_lock()
@@ -334,6 +335,13 @@ class Transaction(BaseTransaction):
         if self.state is not State.WRITING:
             self._wait(take)
             (self.pausing.resume if self.state is State.PAUSED else self.start_writing)()
+
+    def take_write_lock(self) -> None:
+        """Take the cluster's write lock now if the transaction has written without it. Raises like start_writing()."""
+        with self.lock:
+            if self.state in (State.WRITING, State.PAUSED) and not self.applies:
+                self.write_under_lock(self.cluster.take)
+            self.raise_if_dead()
 
     def lock_schema(self) -> None:
         """The cluster's write lock is granted through the log, so never wait for it with the host's write lock held."""

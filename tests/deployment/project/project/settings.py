@@ -11,7 +11,7 @@ SECURE_SSL_REDIRECT = SESSION_COOKIE_SECURE = CSRF_COOKIE_SECURE = True
 
 INSTALLED_APPS = ["django.contrib.sessions", "django.contrib.staticfiles", "raftlog", "shop"]
 MIDDLEWARE = [
-    "raftlog.middleware.RetryConflictsMiddleware",
+    "raftlog.middleware.ServiceUnavailableMiddleware",
     "django.middleware.security.SecurityMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
     "django.middleware.common.CommonMiddleware",
