@@ -5,6 +5,7 @@ changes, so lost messages and leader changes need no special handling.
 
 A caller has the lock once it is granted *and* this node has applied the rows that were in the leader's log at that
 time. The caller then renews it. A renewal also resumes a lock that has lapsed, if nobody else has used the lock since.
+A node that cannot apply those rows in time gives the lock back, and reports no claims until it has caught up.
 Claims to row locks (row_locks.py) take the same way, but are answered only when they are granted, and never renewed.
 
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
@@ -31,6 +32,10 @@ from raftlog.runtime.write_lock_queue import LEASE, Queued, WriteLockQueue
 
 REPORT_INTERVAL: Final = 0.25  # seconds
 CONFIRMED_FOR: Final = LEASE / 2  # seconds for which the leader's answer is enough for a renewal
+USABLE_WITHIN: Final = 1.0  # seconds after a grant in which this node must apply the log, while all other writers wait
+# A node that gives the lock back twice within SLOW_FOR seconds then does not ask for SLOW_PAUSE seconds.
+SLOW_FOR: Final = 10.0
+SLOW_PAUSE: Final = 3.0
 RELEASED: Final = ClaimAnswer(ClaimStatus.LOST, reason="it was released")
 STOPPING: Final = ClaimAnswer(ClaimStatus.STOPPING)
 
@@ -44,7 +49,7 @@ class _Claimed:
     claim: Claim
     # Whether the caller is working, although it does not renew its lock. It must not block.
     is_busy: Callable[[], bool]
-    # When the claim was made or granted. Answers to earlier reports say nothing about it.
+    # When the claim was made or granted, or inf while it is withheld. Answers to earlier reports say nothing about it.
     since: float
     # These wait for an answer. There are none while the caller holds the lock and no renewal is under way.
     waiting: list[ClaimDone] = field(default_factory=list)
@@ -55,6 +60,7 @@ class _Claimed:
     deadline: float = inf
     # The entry to apply before the caller has the lock, or 0 if the leader has not granted it.
     index: int = 0
+    usable_by: float = inf  # when that entry must have been applied
     # When the last report was sent that the leader answered with this claim as the holder.
     confirmed_at: float = -inf
     # The description of another holder, if the leader has named one.
@@ -78,6 +84,10 @@ class WriteLocks:
         # The answer to new claims, and whether renewals get it too. Changes: stop().
         self._refusal: ClaimAnswer | None = None
         self._refuses_holders = False
+        # The entry of the last grant that this node gave back in this term, or 0, and when it did so.
+        self._behind_index = 0
+        self._gave_back_at = -inf
+        self._paused_until = -inf  # _follow_apply() resets it once it has passed
 
     @property
     def is_idle(self) -> bool:
@@ -86,7 +96,7 @@ class WriteLocks:
     @property
     def is_waiting(self) -> bool:
         """Whether a caller waits for entries to be applied."""
-        return any(each.index and each.waiting for each in self.claims.values())
+        return any((each.index or each.since == inf) and each.waiting for each in self.claims.values())
 
     # From callers
 
@@ -122,7 +132,7 @@ class WriteLocks:
         """Report to the new leader, even without a claim. A grant that no caller has heard of is void."""
         self._reports.clear()
         self._to_answer.clear()
-        self.report_at = -inf
+        self.report_at, self._behind_index = -inf, 0  # the new leader may replace that entry
         for claimed in self.claims.values():
             claimed.index, claimed.blocker = 0, ""
             if not claimed.claim.granted_at:  # or an election would use up the time that it waits for other holders
@@ -136,8 +146,29 @@ class WriteLocks:
         if self.report_at > now or peer != raft.leader_id:
             return []
         self.report_at = now + REPORT_INTERVAL if self.claims else inf
-        claims = [each.claim for each in self.claims.values()]
+        is_behind = self._is_behind(now)
+        for claimed in self.claims.values():
+            if not claimed.claim.granted_at:
+                claimed.since = inf if is_behind else min(claimed.since, now)
+        claims = [each.claim for each in self.claims.values() if each.since < inf]
         return [ClaimsReport(raft.current_term, raft.node_id, peer, claims, now, counted_incarnation(raft))]
+
+    def _is_behind(self, now: float) -> bool:
+        """Whether this node could probably not use a lock."""
+        return now < self._paused_until or not self._has_applied(self._behind_index)
+
+    def _has_applied(self, index: int) -> bool:
+        raft = self._raft
+        return index <= raft.commit_index and changes_no_rows(raft.log, raft.last_applied, index)
+
+    def _give_back(self, index: int, now: float) -> None:
+        """Withdraw all claims that no caller holds. The callers go on waiting."""
+        if now < self._gave_back_at + SLOW_FOR:
+            self._paused_until = now + SLOW_PAUSE
+        self._behind_index, self._gave_back_at, self.report_at = index, now, -inf
+        for claimed in self.claims.values():
+            if not claimed.claim.granted_at:
+                claimed.index, claimed.blocker, claimed.since = 0, "", inf
 
     def receive_report(self, report: ClaimsReport, now: float) -> None:
         if self._raft.role is not Role.LEADER or report.term != self._raft.current_term:
@@ -197,11 +228,14 @@ class WriteLocks:
         if holder.term != self._raft.current_term:
             return
         for key, claimed in self.claims.items():
+            if holder.sent_at < claimed.since and not claimed.claim.granted_at:
+                continue  # it may name a grant that has been given back
             index = holder.index if key == holder.key else holder.rows.get(key, 0)
             # A delayed report can make the leader grant a lapsed lock again, after writes that its holder has not seen.
             if index and claimed.claim.granted_at in (0, index):
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.patience)
+                    claimed.usable_by = now + USABLE_WITHIN
                 claimed.index, claimed.blocker, claimed.is_fresh = index, "", holder.is_fresh
                 claimed.confirmed_at = max(claimed.confirmed_at, holder.sent_at)
             elif holder.sent_at < claimed.since or claimed.claim.rows:
@@ -229,22 +263,33 @@ class WriteLocks:
                     self.release(key)
                 elif not claimed.claim.granted_at:
                     claimed.claim, claimed.since = replace(claimed.claim, granted_at=answer.index), now
+        self._follow_apply(now)
         return ready
+
+    def _follow_apply(self, now: float) -> None:
+        """Give back a grant that this node could not use in time, or ask again once it has caught up."""
+        if self._paused_until <= now:
+            self._paused_until = -inf
+        for claimed in self.claims.values():
+            if claimed.index and not claimed.claim.granted_at and claimed.usable_by <= now:
+                self._give_back(claimed.index, now)
+            elif claimed.since == inf and not self._is_behind(now):
+                self.report_at = -inf
 
     def _answer_for(self, claimed: _Claimed, now: float) -> ClaimAnswer | None:
         raft, granted_at = self._raft, claimed.claim.granted_at
         if claimed.is_lost:
             return ClaimAnswer(ClaimStatus.LOST, reason=claimed.blocker)
-        is_committed = 0 < claimed.index <= raft.commit_index
-        is_visible = is_committed and changes_no_rows(raft.log, raft.last_applied, claimed.index)
+        is_visible = claimed.index and self._has_applied(claimed.index)
         if (granted_at or is_visible) and now < claimed.confirmed_at + CONFIRMED_FOR:
             return ClaimAnswer(ClaimStatus.HELD, granted_at or claimed.index, is_fresh=claimed.is_fresh)
         if claimed.blocker and claimed.locked_at <= now:
             return ClaimAnswer(ClaimStatus.LOCKED, reason=claimed.blocker)
         if claimed.deadline > now:
             return None
-        is_behind = claimed.index > raft.last_applied and not granted_at
-        reason = f"this host has not applied entry {claimed.index} yet" if is_behind else "no leader has answered"
+        index = claimed.index or self._behind_index
+        is_behind = (index > raft.last_applied or claimed.since == inf) and not granted_at
+        reason = f"this host has not applied entry {index} in time" if is_behind else "no leader has answered"
         return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=f"{reason} after {claimed.patience:g} s")
 
     @property
@@ -253,6 +298,10 @@ class WriteLocks:
         deadline = self.report_at if self._raft.leader_id and self.report_at > -inf else inf
         for each in self.claims.values():
             deadline = min(deadline, each.deadline, each.locked_at if each.blocker and each.waiting else inf)
+            if each.index and not each.claim.granted_at:
+                deadline = min(deadline, each.usable_by)
+            elif each.since == inf and self._paused_until > -inf:
+                deadline = min(deadline, self._paused_until)
         return deadline
 
     def stop(self, refusal: ClaimAnswer = STOPPING, *, holders_too: bool = True) -> DeferredCalls:

@@ -145,6 +145,62 @@ def test_a_holder_does_not_mistake_a_second_grant_for_its_own(raft, index, statu
     assert answer.status is status
 
 
+class Behind:
+    """A follower with a waiting claim. It has committed no entry until a test says so."""
+
+    def __init__(self, raft):
+        raft.follow("a", 2)
+        raft.commit_index, raft.log, raft.recovery_id, raft.incarnation = 0, None, 0, ""
+        self.raft, self.locks = raft, WriteLocks(raft, WriteLockQueue())
+        self.locks.claim(replace(claim(MINE, timeout=5.0), patience=10.0), print, bool, 0.0)
+
+    def reports(self, now):
+        """Whether the report at this time has the claim."""
+        assert self.locks.take_ready(now) == []
+        [sent] = self.locks.take_report("a", now)
+        return bool(sent.claims)
+
+    def grant(self, index, sent_at, now):
+        self.locks.receive_holder(WriteLockHolder(2, "a", "b", claim(MINE).key, index, "", sent_at, True), now)
+
+    def apply(self, index):
+        self.raft.commit_index = self.raft.last_applied = index
+
+
+def test_a_node_that_cannot_apply_gives_the_lock_back_and_asks_no_more(raft):
+    node = Behind(raft)
+    assert node.reports(0.0)
+    node.grant(7, 0.0, 0.1)
+    assert [node.reports(now) for now in (1.0, 1.1, 5.0, 10.0)] == [True, False, False, False]
+    [(_, answer)] = node.locks.take_ready(10.1)
+    assert (answer.status, "has not applied entry 7" in answer.reason) == (UNAVAILABLE, True)
+    node.locks.claim(replace(claim(MINE, 2), patience=10.0), print, bool, 60.0)
+    assert not node.reports(60.0)
+
+
+def test_a_node_that_has_caught_up_asks_again_and_ignores_the_grant_that_it_gave_back(raft):
+    node = Behind(raft)
+    assert node.reports(0.0)
+    node.grant(7, 0.0, 0.1)
+    assert not node.reports(1.1)
+    node.apply(7)
+    assert node.reports(1.2)
+    node.grant(7, 1.0, 1.3)  # delayed: the leader has given the lock to another node since
+    assert node.locks.take_ready(1.3) == []
+    node.grant(7, 1.2, 1.4)
+    assert [answer.status for _, answer in node.locks.take_ready(1.4)] == [HELD]
+
+
+def test_a_node_that_is_too_slow_twice_pauses(raft):
+    node = Behind(raft)
+    for index, now in ((7, 0.0), (9, 2.0)):
+        assert node.reports(now)
+        node.grant(index, now, now)
+        assert not node.reports(now + 1.0)
+        node.apply(index)
+    assert [node.reports(now) for now in (3.5, 5.9, 6.0)] == [False, False, True]
+
+
 # Whole nodes with real threads
 
 
