@@ -3,6 +3,7 @@
 The first statement of a unit of work (a request, a task, a new connection or a transaction) waits for a confirmation
 that was requested after the statement arrived. Work without queries therefore costs nothing, and a request that starts
 with a transaction waits once. Later statements accept any confirmation of this process that is recent enough.
+In a thread that is not serving a request itself, as in a pool, every new request of the process begins new work.
 
 Rule: fresh reads.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from raftlog.client.in_flight import newest_request
 from raftlog.client.propose import limits
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import clock, staleness
@@ -24,17 +26,24 @@ class Freshness:
 
     def __init__(self) -> None:
         # Whether a unit of work has begun, and none of its statements has been confirmed yet.
-        self._is_new_work = True
+        self._has_begun = True
+        self._request = 0  # newest_request() when it was last compared
         # This host has applied everything that was committed by this monotonic time.
         self._as_of = -math.inf
 
     def begin_work(self) -> None:
         """Make the next statement see everything that has been committed by then."""
-        self._is_new_work = True
+        self._has_begun = True
+
+    @property
+    def _is_new_work(self) -> bool:
+        if (request := newest_request()) not in (0, self._request):
+            self._has_begun, self._request = True, request
+        return self._has_begun
 
     def confirmed(self, as_of: float) -> None:
         """Record a confirmation that the current work obtained in another way, such as a granted write lock."""
-        self._is_new_work = False
+        self._has_begun = False
         self._as_of = max(self._as_of, as_of)
 
     @property

@@ -1,4 +1,4 @@
-"""Lets `raft drain` see whether any process on this host is serving a request.
+"""Tracks requests, so that `raft drain` can wait for them, and threads that work for them get fresh reads.
 
 Each request holds a shared lock on a file in the data directory. The lock belongs to the request's thread, under ASGI
 as well as WSGI, so it also ends with that thread or process if Django never reports the end of the request.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import functools
+import itertools
 import os
 import threading
 from pathlib import Path
@@ -20,6 +21,8 @@ from raftlog.conf import load_settings
 from raftlog.storage.markers import REQUESTS
 
 _this_thread = threading.local()
+_numbers = itertools.count(1)
+_newest = 0  # the number of the request that began last in this process
 
 
 class _Request:
@@ -56,12 +59,22 @@ def _path() -> Path:
 
 
 def _begin(**_: Any) -> None:
-    _this_thread.request = _Request()
+    global _newest
+    _this_thread.request, _newest = _Request(), next(_numbers)
 
 
 def _end(**_: Any) -> None:
     if request := vars(_this_thread).pop("request", None):
         request.unlock()
+
+
+def newest_request() -> int:
+    """Return a number that changes whenever this thread may have begun to work for another request.
+
+    A thread of a pool cannot know which request has given it a task, so every request of the process counts. The number
+    is always 0 in a request's own thread, whose connections Django tells of the start.
+    """
+    return 0 if hasattr(_this_thread, "request") else _newest
 
 
 def has_requests(data_dir: Path) -> bool:

@@ -8,7 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from django.core.management.base import BaseCommand
-from django.db import OperationalError, close_old_connections, connection, transaction
+from django.core.signals import request_finished, request_started
+from django.db import OperationalError, close_old_connections, connection, connections, transaction
 from django.db.migrations.loader import MigrationLoader
 from django.http import HttpResponse
 from django.test import Client, RequestFactory, override_settings
@@ -177,6 +178,29 @@ def test_a_site_can_prefer_local_reads(node):
         with transaction.atomic():
             read_twice()
         assert node.reads == 2
+
+
+def test_a_thread_of_a_pool_waits_once_for_each_request_of_its_process(node):
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(read_twice).result()
+        for _ in range(2):
+            node.reads = 0
+            request_started.send(None)
+            pool.submit(read_twice).result()
+            pool.submit(read_twice).result()
+            request_finished.send(None)
+            assert node.reads == 1
+        pool.submit(connections.close_all).result()
+
+
+def test_a_request_does_not_wait_again_because_another_has_begun(node):
+    request_started.send(None)
+    read_twice()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(request_started.send, None).result()
+    read_twice()
+    request_finished.send(None)
+    assert node.reads == 1
 
 
 @pytest.mark.parametrize("query", ["", "?early"])
