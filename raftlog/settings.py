@@ -13,7 +13,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from django.conf import global_settings
+from django.conf import LazySettings, global_settings
 from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.db.utils import load_backend
 
@@ -54,7 +54,23 @@ def _wrap(name: str) -> dict[str, Any]:
     if found.get("MEDIA_ROOT") and storages.get("default", {}).get("BACKEND") == _LOCAL_STORAGE:
         replicated = {**storages["default"], "BACKEND": "raftlog.files.ReplicatedStorage"}
         found["STORAGES"] = {**storages, "default": replicated}
+    _change_replaced_settings(name, found, alias)
     return found
+
+
+def _change_replaced_settings(name: str, found: dict[str, Any], alias: str) -> None:
+    """Dynaconf puts its own object in the place of django.conf.settings, which never reads this module."""
+    settings = sys.modules["django.conf"].settings
+    if type(settings) is LazySettings:
+        return
+    for key in ("INSTALLED_APPS", "MIDDLEWARE", "DATABASES", "STORAGES", "RAFTLOG_WRAPPED_ENGINE"):
+        if key in found and hasattr(settings, "set"):
+            settings.set(key, found[key], merge=False)
+    if (engine := settings.DATABASES[alias]["ENGINE"]) != (wanted := found["DATABASES"][alias]["ENGINE"]):
+        raise ImproperlyConfigured(
+            f"{name} replaces django.conf.settings, and keeps the ENGINE {engine!r}, so nothing would be replicated. "
+            f"Set ENGINE to {wanted!r} and add 'raftlog' to INSTALLED_APPS in the application's own configuration."
+        )
 
 
 def _replicated(engine: str) -> str:

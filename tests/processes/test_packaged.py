@@ -128,3 +128,23 @@ def test_a_node_exits_on_sigterm_although_a_view_never_returns(tmp_path):
             wait_until((tmp_path / "entered").exists, "the view runs")
             assert node.stop(60) == 0
         assert "without waiting for the remaining threads" in node.log_file.read_text()
+
+
+@pytest.mark.parametrize("options", ["", "merge_enabled=True"])
+def test_settings_that_dynaconf_takes_over_are_wrapped_too(tmp_path, options):
+    (tmp_path / "app.py").write_text(
+        "SECRET_KEY, INSTALLED_APPS = 'protects nothing', ['django.contrib.contenttypes']\n"
+        "MIDDLEWARE = ['django.middleware.common.CommonMiddleware']\n"
+        "DATABASES = {'default': {'ENGINE': 'django.db.backends.sqlite3', 'NAME': 'db.sqlite3'}}\n"
+        f"import dynaconf\nsettings = dynaconf.DjangoDynaconf(__name__, {options})\n"
+    )
+    show = (
+        "from django.conf import settings; from django.db import connections\n"
+        "print(type(connections['default']).__module__, *settings.INSTALLED_APPS, *settings.MIDDLEWARE)"
+    )
+    environment = os.environ | {"DJANGO_SETTINGS_MODULE": "raftlog.settings", "RAFTLOG_WRAPPED_SETTINGS": "app"}
+    command = [sys.executable, "-m", "django", "shell", "-v0", "-c", show]
+    assert subprocess.check_output(command, cwd=tmp_path, env=environment, text=True).split() == [
+        *("raftlog.backends.sqlite3.base", "django.contrib.contenttypes", "raftlog"),
+        *("raftlog.middleware.ServiceUnavailableMiddleware", "django.middleware.common.CommonMiddleware"),
+    ]
