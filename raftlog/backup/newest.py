@@ -30,7 +30,7 @@ class NewestBackup(Component):
         self._due = threading.Event()
         self._made_at = 0.0  # Unix time, or 0 if no backup has been seen. A failed listing leaves it unchanged
         self._error = "the storage has not been listed yet"
-        self.add_thread("backup-age", self._main)
+        self.add_thread("backup-age", self._main, INTERVAL)
 
     def status(self) -> dict[str, Any]:
         return {"last_backup": {"made_at": self._made_at, "error": self._error}}

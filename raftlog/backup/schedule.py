@@ -25,7 +25,7 @@ from raftlog.consensus.state import Role
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.component import Component
+from raftlog.runtime.component import STEP_TIMEOUT, Component
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage.interface import LogStore
@@ -33,6 +33,7 @@ from raftlog.storage.interface import LogStore
 logger = logging.getLogger("raftlog.backup")
 
 PIECE_BYTES: Final = 16 << 20
+PIECE_TIMEOUT: Final = 20.0  # seconds after which archiving is overdue, unless ARCHIVE_INTERVAL is longer
 READ_BYTES: Final = 1 << 20
 MAX_KEPT_BYTES: Final = 4 << 30  # limit on log files retained only because they have not been archived
 NOTHING: Final = 1 << 62  # an index beyond every log
@@ -74,10 +75,12 @@ class BackupSchedule(Component):
         self._newest_backup: dict[str, Any] | None = None
         self.on_backup: Callable[[], None] = lambda: None  # the node sets it once, before start()
         if settings.archive_interval:
-            self.add_thread("archive", partial(self._repeat, "archive", settings.archive_interval, self.archive))
+            main = partial(self._repeat, "archive", settings.archive_interval, self.archive)
+            self.add_thread("archive", main, max(settings.archive_interval, PIECE_TIMEOUT))
         if settings.backup_interval:
             interval = min(POLL_INTERVAL, settings.backup_interval)
-            self.add_thread("backup", partial(self._repeat, "backup", interval, self.back_up_if_due))
+            main = partial(self._repeat, "backup", interval, self.back_up_if_due)
+            self.add_thread("backup", main, min(max(settings.backup_interval, POLL_INTERVAL), STEP_TIMEOUT))
 
     def status(self) -> dict[str, Any]:
         return {
@@ -205,7 +208,7 @@ class BackupSchedule(Component):
         """Body of both threads."""
         set_status(f"waiting for the next {what}")
         while not self.stopping.wait(interval):
-            set_status(f"checking whether the {what} is up to date")
+            set_status(f"bringing the {what} up to date")
             try:
                 work()
                 self._problems[what] = ""

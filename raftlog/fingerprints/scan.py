@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
+from math import inf
 from typing import Any, Final
 
 from raftlog.client.session import ClientSession
@@ -62,7 +63,7 @@ class Scanner(Component):
         self._disputed: list[str] = []  # tables whose remainders differ between voters, without a majority
         self._stale: dict[str, str] = {}  # table -> how one of its indexes is stale, as of the last routine scan
         self._has_found_edit = False  # whether a scan has found an edit, even if its rows could not be identified
-        self.add_thread("scan", self._main)
+        self.add_thread("scan", self._main, inf)  # it is throttled, and may take hours
 
     def status(self) -> dict[str, Any]:
         warnings = [

@@ -77,6 +77,7 @@ def _of_node(status: Data) -> Iterator[Metric]:
         yield GaugeMetricFamily(name, text, status[key])
     yield GaugeMetricFamily("raftlog_healthy", "1 if the node has no problems.", int(status["healthy"]))
     yield GaugeMetricFamily("raftlog_drained", "1 if the host is drained.", int(status["drained"]))
+    yield GaugeMetricFamily("raftlog_overdue_jobs", "Background jobs that seem to be stuck.", len(status["overdue"]))
     yield GaugeMetricFamily("raftlog_has_leader", "1 if a leader is known.", int(bool(status["leader_id"])))
     yield GaugeMetricFamily(
         "raftlog_apply_backlog", "Committed entries not applied here.", status["commit_index"] - status["last_applied"]

@@ -235,6 +235,8 @@ class Node:
             for sentences in ("problems", "warnings"):
                 status[sentences] += component_status.pop(sentences, [])
             status |= component_status
+        status["overdue"] = [sentence for component in self.components for sentence in component.overdue()]
+        status["warnings"] += status["overdue"]
         for node_id, member in status["members"].items():
             member |= self.peer_addresses.status_of(node_id)
         return status | {

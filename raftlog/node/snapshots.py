@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Any
 
 from raftlog.conf import Settings
@@ -79,7 +80,7 @@ class Snapshots(Component):
         if not (directory / "snapshot").exists():  # otherwise an installation was interrupted, and is resumed now
             refuse_lost(raft, machine.last_applied)
         self.add_thread("snapshots", self.server.main)
-        self.add_thread("pull", self.puller.main)
+        self.add_thread("pull", self.puller.main, inf)  # each of its requests has a timeout
         self.add_thread("compaction", self.compactor.main)
 
     def ask_to_stop(self) -> None:

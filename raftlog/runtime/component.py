@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from raftlog.runtime import clock
-from raftlog.runtime.threads import NodeThread
+from raftlog.runtime.threads import NodeThread, SetStatus
+
+STEP_TIMEOUT: Final = 3600.0  # seconds; building an index or a snapshot of a large database is one step
 
 # A handler that clients and peers call by name. Its arguments and result are plain data.
 Request = Callable[[dict[str, Any]], Any]
@@ -35,15 +37,29 @@ class Component:
 
     def __init__(self, node_id: str, on_death: Callable[[str, BaseException], None]) -> None:
         self.threads: list[NodeThread] = []  # add_thread() fills it before start(), so it needs no lock
+        self._step_timeouts: dict[NodeThread, float] = {}
         # Set by ask_to_stop(). Each thread ends soon after that.
         self.stopping = threading.Event()
         self._node_id = node_id
         self._on_death = on_death
 
-    def add_thread(self, name: str, main: Callable[[Callable[[str], None]], None]) -> None:
-        """Add a thread before start(). `main` receives NodeThread.set_status(), to report what it is doing."""
+    def add_thread(self, name: str, main: Callable[[SetStatus], None], step_timeout: float = STEP_TIMEOUT) -> None:
+        """Add a thread before start(). `main` receives NodeThread.set_status(), to report what it is doing.
+
+        A step is overdue after `step_timeout` seconds. It is not interrupted, because Python cannot end a blocked call.
+        """
         thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
         self.threads.append(thread)
+        self._step_timeouts[thread] = step_timeout
+
+    def overdue(self) -> list[str]:
+        """Return a sentence for each thread that has been at one step for too long."""
+        return [
+            f"{thread.name} has been {thread.doing} for {seconds:.0f} s, but should take at most {limit:g} s. "
+            "Check the storage, disk or database server that it waits for, and restart this node if it stays stuck"
+            for thread, limit in self._step_timeouts.items()
+            if (seconds := thread.unchanged_for) > limit
+        ]
 
     def start(self) -> None:
         for thread in self.threads:

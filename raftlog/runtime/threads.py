@@ -57,7 +57,12 @@ class NodeThread:
     @property
     def busy(self) -> float:
         """Seconds since the start in which the thread did not wait. Any thread; it may be slightly out of date."""
-        return self._busy + (clock.monotonic() - self.since if self._is_busy else 0.0)
+        return self._busy + self.unchanged_for
+
+    @property
+    def unchanged_for(self) -> float:
+        """Seconds for which the thread has been at its present step, or 0 while it waits. Any thread."""
+        return clock.monotonic() - self.since if self._is_busy else 0.0
 
     def join(self, timeout: float) -> bool:
         """Wait at most `timeout` seconds. Returns whether the thread has ended."""

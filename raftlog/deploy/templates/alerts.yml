@@ -28,6 +28,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has {{ $value }} entries to apply. Run `raft threads` there."}
+      - alert: RaftlogJobOverdue
+        expr: raftlog_overdue_jobs > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "A background job on {{ $labels.instance }}, such as archiving, is stuck. Run `raft status`."}
       - alert: RaftlogFrequentElections
         expr: max by (job) (increase(raftlog_leader_changes_total[15m])) > 6
         labels: {severity: warning}
