@@ -116,8 +116,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     tab.wait_for_text("tr[data-node=d]", "voter")
     tab.wait_for_text("#rl-health", "4 of 4 up")
     tab.shoot(tmp_path, "members")
-    history = all_up.shell(  # the admin's own record of who changed what
-        all_up.leader,
+    history = all_up.leader.shell(  # the admin's own record of who changed what
         "from django.contrib.admin.models import LogEntry; e = LogEntry.objects.latest('pk');"
         "print(e.user.username, e.content_type.model, e.object_repr, e.change_message)",
     )
