@@ -1,12 +1,13 @@
 """What all tests share: their tiers, their order, repeatable examples, and failures that are printed at once."""
 
 import gc
+import math
 import os
 
 import hypothesis
 import pytest
 
-from raftlog.client import contention
+from raftlog.client import contention, in_flight
 from raftlog.testing import pytest_plugin
 from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
@@ -62,8 +63,9 @@ def pytest_collection():
 
 
 @pytest.fixture(autouse=True)
-def _no_contested_rows():
-    """The conflicts of one test must not make the next one lock rows."""
+def _nothing_from_earlier_tests():
+    """The conflicts of one test must not make the next one lock rows, nor its requests make it confirm reads."""
+    in_flight._newest_at = -math.inf
     contention._noted.clear()
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from raftlog.client.in_flight import newest_request
+from raftlog.client.in_flight import newest_request_at
 from raftlog.client.propose import limits
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import clock, staleness
@@ -27,7 +27,6 @@ class Freshness:
     def __init__(self) -> None:
         # Whether a unit of work has begun, and none of its statements has been confirmed yet.
         self._has_begun = True
-        self._request = 0  # newest_request() when it was last compared
         # This host has applied everything that was committed by this monotonic time.
         self._as_of = -math.inf
 
@@ -37,9 +36,7 @@ class Freshness:
 
     @property
     def _is_new_work(self) -> bool:
-        if (request := newest_request()) not in (0, self._request):
-            self._has_begun, self._request = True, request
-        return self._has_begun
+        return self._has_begun or newest_request_at() > self._as_of
 
     def confirmed(self, as_of: float) -> None:
         """Record a confirmation that the current work obtained in another way, such as a granted write lock."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import fcntl
 import functools
-import itertools
+import math
 import os
 import threading
 from pathlib import Path
@@ -18,11 +18,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_finished, request_started
 
 from raftlog.conf import load_settings
+from raftlog.runtime import clock
 from raftlog.storage.markers import REQUESTS
 
 _this_thread = threading.local()
-_numbers = itertools.count(1)
-_newest = 0  # the number of the request that began last in this process
+_newest_at = -math.inf  # when the newest request of this process began, in monotonic seconds
 
 
 class _Request:
@@ -59,8 +59,8 @@ def _path() -> Path:
 
 
 def _begin(**_: Any) -> None:
-    global _newest
-    _this_thread.request, _newest = _Request(), next(_numbers)
+    global _newest_at
+    _this_thread.request, _newest_at = _Request(), clock.monotonic()
 
 
 def _end(**_: Any) -> None:
@@ -68,13 +68,13 @@ def _end(**_: Any) -> None:
         request.unlock()
 
 
-def newest_request() -> int:
-    """Return a number that changes whenever this thread may have begun to work for another request.
+def newest_request_at() -> float:
+    """Return when the newest request began that this thread may be working for, in monotonic seconds.
 
-    A thread of a pool cannot know which request has given it a task, so every request of the process counts. The number
-    is always 0 in a request's own thread, whose connections Django tells of the start.
+    A thread of a pool cannot know which request has given it a task, so every request of the process counts. The result
+    is -inf in a request's own thread, whose connections Django tells of the start.
     """
-    return 0 if hasattr(_this_thread, "request") else _newest
+    return -math.inf if hasattr(_this_thread, "request") else _newest_at
 
 
 def has_requests(data_dir: Path) -> bool:

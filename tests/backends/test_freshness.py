@@ -180,11 +180,12 @@ def test_a_site_can_prefer_local_reads(node):
         assert node.reads == 2
 
 
-def test_a_thread_of_a_pool_waits_once_for_each_request_of_its_process(node):
+def test_a_thread_of_a_pool_waits_once_for_each_request_of_its_process(node, now):
     with ThreadPoolExecutor(1) as pool:
         pool.submit(read_twice).result()
         for _ in range(2):
             node.reads = 0
+            now[0] += 0.01
             request_started.send(None)
             pool.submit(read_twice).result()
             pool.submit(read_twice).result()
@@ -193,9 +194,10 @@ def test_a_thread_of_a_pool_waits_once_for_each_request_of_its_process(node):
         pool.submit(connections.close_all).result()
 
 
-def test_a_request_does_not_wait_again_because_another_has_begun(node):
+def test_a_request_does_not_wait_again_because_another_has_begun(node, now):
     request_started.send(None)
     read_twice()
+    now[0] += 0.01
     with ThreadPoolExecutor(1) as pool:
         pool.submit(request_started.send, None).result()
     read_twice()
