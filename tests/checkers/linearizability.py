@@ -14,8 +14,8 @@ The method comes from three papers:
 
 Two rules make the search shorter:
 
-- An operation that fits and does not change the state, such as a read, is placed at once and stays there. Any order
-  that has it later also works with it here.
+- An operation that fits and changes no state, such as a read, is placed at once and stays there. Any order that has it
+  later also works with it here. That is not so for a write of the present value, which may have to follow another.
 - An operation with an unknown outcome may take effect at any time after its call, or never. It is tried last, and only
   if it changes the state. Of two configurations that are otherwise equal, only the one with fewer of them counts.
 """
@@ -233,7 +233,7 @@ class _Search:
         while event.bit:
             ok, after = step(state, event.operation)
             if ok:
-                if after == state:
+                if self.model.is_read(event.operation):
                     return [(event, event.bit, event.operation, after)]  # no alternative: see the module's docstring
                 found.append((event, event.bit, event.operation, after))
             event = event.next

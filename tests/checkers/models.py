@@ -19,7 +19,7 @@ class Model:
        state. Else it returns (False, anything). An operation that is_unknown may always answer.
     3. `partition(operation)` returns a value. Operations with different values never influence each other, so each
        part of the history is checked alone.
-    4. `is_read(operation)` is true only if the operation never changes a state.
+    4. `is_read(operation)` is true only if the operation, with its answer, never changes a state.
     """
 
     def init(self) -> Hashable:
@@ -52,7 +52,7 @@ class Register(Model):
         raise ValueError(f"{type(self).__name__} has no action {operation.action!r}")
 
     def is_read(self, operation: Operation) -> bool:
-        return operation.action == "read"
+        return operation.action == "read" or operation.output is False
 
 
 class CompareAndSetRegister(Register):
@@ -86,7 +86,7 @@ class KeyValueMap(Model):
         return operation.key  # type: ignore[no-any-return]
 
     def is_read(self, operation: Operation) -> bool:
-        return operation.action == "get"
+        return operation.action == "get" or operation.output is False
 
 
 def map_step(value: Any, action: str, argument: Any) -> tuple[Any, Any]:

@@ -94,6 +94,15 @@ def test_checking_each_key_by_itself_gives_the_verdict_of_the_whole(operations):
     assert check(operations, model).is_linearizable == brute_force(operations, model)
 
 
+def test_a_write_of_the_present_value_may_follow_a_concurrent_write():
+    history = [
+        operation("a", "write", 0, start=0, end=1, output=None),
+        operation("b", "write", 1, start=0, end=1, output=None),
+        operation("c", "read", None, start=2, end=3, output=0),
+    ]
+    assert check(history, CompareAndSetRegister(0)).is_linearizable
+
+
 def test_a_stale_read_is_found_and_explained():
     history = [
         operation("a", "write", 1, start=0, end=1, output=None),

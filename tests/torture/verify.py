@@ -36,7 +36,7 @@ class TortureMap(KeyValueMap):
         return super().step(state, operation)
 
     def is_read(self, operation: Operation) -> bool:
-        return operation.action in ("get", "exists")
+        return operation.action == "exists" or super().is_read(operation)
 
 
 @dataclass
