@@ -180,6 +180,14 @@ def test_a_site_can_prefer_local_reads(node):
         assert node.reads == 2
 
 
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
+def test_foreign_keys_are_switched_on_again_after_a_migration_although_there_is_no_leader(node):
+    node.confirms = lambda: NO_LEADER
+    close_old_connections()
+    connection.enable_constraint_checking()
+    assert node.reads == 0
+
+
 def test_a_thread_of_a_pool_waits_once_for_each_request_of_its_process(node, now):
     with ThreadPoolExecutor(1) as pool:
         pool.submit(read_twice).result()

@@ -29,6 +29,7 @@ from raftlog.backends.transaction import State
 from raftlog.client.exceptions import DatabaseLocked, TransactionConflict, TransactionNotProposed
 from raftlog.client.node_log import log_for
 from raftlog.runtime import forks
+from raftlog.runtime.staleness import local_reads
 from raftlog.state_machine.sqlite_connection import SideConnection
 from raftlog.storage.access import make_database
 
@@ -173,6 +174,11 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     @property
     def _path(self) -> str:
         return str(Path(str(self.settings_dict["NAME"])).absolute())
+
+    def enable_constraint_checking(self) -> None:
+        """This follows the commit of a migration, which must not seem to have failed because there is no leader now."""
+        with local_reads():
+            super().enable_constraint_checking()
 
     def check_constraints(self, table_names: Any = None) -> None:
         """A schema editor checks only the foreign keys that it may have broken, instead of reading every table."""
