@@ -16,6 +16,7 @@ pytestmark = pytest.mark.seeds
 SEEDS = {"sqlite3": 40, "postgresql": 15}  # with the usual thresholds, and again with low ones
 
 
+@pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")  # these hosts have no node that could build an index
 @pytest.mark.parametrize("option", ["", " --large"])
 @pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
 def test_generated_projects_do_the_same_with_raftlog(engine, option, django_db_blocker):
