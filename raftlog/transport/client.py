@@ -13,6 +13,7 @@ After a fork, the child starts with nothing outstanding, and creates its own con
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import os
@@ -22,6 +23,7 @@ import threading
 import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from math import inf
 from typing import Any, Final
 
 import msgspec
@@ -38,6 +40,7 @@ from raftlog.runtime.ports import (
     UNKNOWN,
     Claim,
     ClaimAnswer,
+    ClaimStatus,
     Done,
     Draw,
     DrawnKeys,
@@ -69,6 +72,10 @@ EXPIRY_INTERVAL: Final = 0.25  # seconds between checks for expired proposals an
 GRACE: Final = 1.0
 
 CLOSED: Final = "this client is closed: create a new one"
+
+
+class NodeSilent(NodeUnavailable):
+    """The node is connected but does not answer, for example because it is stopped or its disk has stalled."""
 
 
 class NodeClient:
@@ -141,11 +148,18 @@ class NodeClient:
         return self._connection is None
 
     def request(
-        self, name: str, arguments: dict[str, Any] | None = None, timeout: float = 5.0, *, waits: bool = False
+        self,
+        name: str,
+        arguments: dict[str, Any] | None = None,
+        timeout: float = 5.0,
+        *,
+        waits: bool = False,
+        silence: float = inf,
     ) -> Any:
         """Send the request `name` and return its result. Raises NodeUnavailable or RequestFailed.
 
         If `waits` is true, the request waits for a node that is down or restarts, so it must be safe to repeat.
+        It raises NodeSilent before its timeout if the node answers nothing at all for `silence` seconds.
         """
         answered: Future[Answer] = Future()
         message = Request(next(self._ids), name, arguments or {})
@@ -153,18 +167,34 @@ class NodeClient:
             message, PendingRequest(answered.set_result, clock.monotonic() + timeout, message if waits else None)
         )
         try:
-            answer = answered.result(timeout)
+            answer = self._wait(answered, timeout, silence)
         except TimeoutError:
             with self._lock:
                 self._requests.pop(message.request_id, None)
                 self._outgoing = [each for each in self._outgoing if each is not message]
-            text = f"{self.target} gave no answer to {name!r} within {timeout:g} s. See that node's log, and try again"
-            raise NodeUnavailable(unreachable(self.target) if self._connection is None else text) from None
+            if self._connection is None:
+                raise NodeUnavailable(unreachable(self.target)) from None
+            waited = f"{name!r} within {min(timeout, silence):g} s"
+            raise NodeSilent(f"{self.target} gave no answer to {waited}. See that node's log, and try again") from None
         if answer.error == "NodeUnavailable":
             raise NodeUnavailable(answer.text)
         if answer.error:
             raise RequestFailed(name, answer.error, answer.text)
         return msgspec.msgpack.decode(answer.result)
+
+    def _wait(self, answered: Future[Answer], timeout: float, silence: float) -> Answer:
+        """Raises TimeoutError."""
+        deadline = clock.monotonic() + timeout
+        while deadline - clock.monotonic() > silence:
+            with contextlib.suppress(TimeoutError):
+                return answered.result(silence / 2)
+            try:
+                self.request("is_being_applied", {"key": LONG_ENTRY}, silence / 2)  # any request that takes the monitor
+            except NodeSilent:
+                return answered.result(0)
+            except (NodeUnavailable, RequestFailed):
+                pass  # it has answered, or the request has ended with the connection
+        return answered.result(max(deadline - clock.monotonic(), 0))
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         """See ports.Proposer."""
@@ -204,7 +234,11 @@ class NodeClient:
     def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. Raises RequestFailed too."""
         name = "renew_write_lock" if claim.granted_at else "take_write_lock"
-        answer = self.request(name, {"claim": claim}, 2 * (claim.timeout + claim.patience) + GRACE)
+        timeout = 2 * (claim.timeout + claim.patience) + GRACE  # the node starts over for each new leader or holder
+        try:
+            answer = self.request(name, {"claim": claim}, timeout, silence=claim.patience + 2 * GRACE)
+        except NodeSilent as error:  # unlike a restart, this is not worth another attempt
+            return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
         return msgspec.convert(answer, ClaimAnswer)
 
     def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:

@@ -15,7 +15,7 @@ import pytest
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
 from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Claim, ClaimStatus, Outcome
 from raftlog.transport import client_messages
 from raftlog.transport.client import NodeClient
 from raftlog.transport.client_calls import Proposal
@@ -340,4 +340,20 @@ def test_a_read_outlasts_its_connection_but_not_its_time(start_echo_node: Callab
     node.stop()
     start_echo_node(port=node.port)
     assert lost.wait(1) == [(7, "")]
+    client.close()
+
+
+def test_a_request_for_the_write_lock_ends_soon_if_the_node_is_stopped(
+    start_echo_node: Callable[..., EchoNode],
+) -> None:
+    """The caller would wait for an hour for another holder, but not for a node that answers nothing."""
+    node = start_echo_node()
+    client = client_of(node)
+    client.status()
+    node.pause()
+    try:
+        answer = client.claim_write_lock(Claim(bytes(24), "test", 3600.0, 0.1))
+    finally:
+        os.kill(node.process.pid, signal.SIGCONT)
+    assert (answer.status, "gave no answer" in answer.reason) == (ClaimStatus.UNAVAILABLE, True)
     client.close()
