@@ -18,7 +18,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
 from tests.torture.options import Options
 from tests.torture.run import WORKLOADS, torture, workload_of
-from tests.torture.schedule import KINDS
+from tests.torture.schedule import BY_NAME
 
 LINE_INTERVAL = 10.0  # seconds between two lines of progress where there is no terminal
 
@@ -103,7 +103,7 @@ def main(arguments: list[str] | None = None) -> int:
     made = parser()
     given = made.parse_args(arguments)
     if given.list_faults:
-        sys.stdout.write("".join(f"{kind.name:<20} {kind.title}\n" for kind in KINDS))
+        sys.stdout.write("".join(f"{kind.name:<20} {kind.title}\n" for kind in BY_NAME.values()))
         return 0
     if given.list_mutations:
         sys.stdout.write("".join(f"{bug:<30} {name}\n" for name, each in WORKLOADS.items() for bug in each.mutations))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import random
+import sqlite3
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -26,6 +27,7 @@ TURNING: Final = {
     "stutter": (0.05, 0.7),
     "flapping": (0.05, 0.9),
     "flapping_leader": (0.05, 0.9),
+    "far_behind": (0.5, 6.0),
 }
 # Faults of client processes, not of nodes.
 CLIENT_FAULTS: Final = ("kill_client", "pause_client", "pause_holder")
@@ -78,8 +80,10 @@ class Nemesis:
             "kill": self._restart,
             "older_disk": self._put_back,
             "clone": machines.end_clone,
+            "apply_blocked": lambda name: self._blockers.pop(name).close(),
             "clock_wrong": lambda name: machines.set_clock(name, 0),
         }
+        self._blockers: dict[str, sqlite3.Connection] = {}  # node -> a connection that has locked its database
         # Nodes that are down because they were killed or had to stop.
         self._down: set[str] = set()
         # Nodes that must stop by themselves, because their fsync fails.
@@ -103,8 +107,10 @@ class Nemesis:
         """The name of the group of faults that end in the same way."""
         if kind == "pause_holder":
             return "pause_client"
-        if kind in CLIENT_FAULTS or kind in ("older_disk", "clone"):
+        if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot"):
             return kind
+        if kind == "far_behind" or kind.startswith("apply_blocked"):
+            return "apply_blocked"
         if kind == "crash_loop" or kind.startswith("kill"):
             return "kill"
         if kind == "stutter":
@@ -124,7 +130,8 @@ class Nemesis:
         if BY_NAME[kind].at_leader:
             leader = leader_of(self._cluster.statuses())
             return (leader or names[0],)
-        if kind == "older_disk":  # only followers, because an old leader may be the only one with its last entries
+        # Only followers. For older_disk, an old leader may be the only one with its last entries.
+        if kind in ("older_disk", "snapshot"):
             leader = leader_of(self._cluster.statuses())
             return (next(name for name in names if name != leader),)
         if kind in ("kill_majority", "pause_majority"):
@@ -182,6 +189,25 @@ class Nemesis:
         self._machines.copy(strike.victims[0])
         self._machines.start_clone(strike.victims[0])
 
+    def _start_apply_blocked(self, strike: Strike, rng: random.Random) -> None:
+        name = strike.victims[0]
+        self._blockers[name] = sqlite3.connect(self._cluster[name].database, timeout=60, isolation_level=None)
+        self._blockers[name].execute("BEGIN IMMEDIATE")
+
+    def _start_snapshot(self, strike: Strike, rng: random.Random) -> None:
+        """Without its database and the start of its log, a node needs a snapshot."""
+        name = strike.victims[0]
+        node = self._cluster[name]
+        index = node.client().status()["last_applied"]
+        node.client().request("compact_log", {"index": index})
+        self._cluster.wait_for(lambda found: (found[name] or {}).get("first_index", 0) > index, 60, "a compacted log")
+        self._cluster.kill([name])
+        for path in node.directory.glob(f"{node.database.name}*"):
+            if "lock" not in path.name:
+                path.unlink()
+        self._restart(name)
+        strike.started_at, strike.ends_at = (now := clock.monotonic()), now + strike.ends_at - strike.started_at
+
     def _start_clock_wrong(self, strike: Strike, rng: random.Random) -> None:
         self._machines.set_clock(strike.victims[0], rng.choice(CLOCK_ERRORS))
 
@@ -199,9 +225,9 @@ class Nemesis:
         if kind == "bridge":  # the first node reaches both halves, which cannot reach each other
             half = 1 + len(victims[1:]) // 2
             return _both_ways(victims[1:half], victims[half:])
-        if kind == "deaf":
+        if kind in ("deaf", "deaf_leader"):
             return [(other, first) for other in others]
-        if kind == "mute_leader":
+        if kind in ("mute", "mute_leader"):
             return [(first, other) for other in others]
         return _both_ways(victims, others)
 
@@ -231,6 +257,10 @@ class Nemesis:
             if not self._has(name, "kill", besides=strike):
                 self._restart(name)
                 self._down.add(name)
+        elif strike.kind == "far_behind":
+            self._blockers[name].execute("ROLLBACK")
+            clock.sleep(0.11)  # SQLite's busy handler tries again at least this often
+            self._blockers[name].execute("BEGIN IMMEDIATE")
         elif strike.kind != "stutter":
             self._cut()
         elif not strike.is_off:

@@ -16,7 +16,7 @@ from tests import services
 from tests.backends.postgresql import Replica, connect
 from tests.torture.options import Options
 from tests.torture.recorded import Orm
-from tests.torture.schedule import BY_NAME
+from tests.torture.schedule import COMMON
 from tests.torture.verify import STABLE_WITHIN
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
@@ -26,7 +26,7 @@ class OrmOnPostgresql(Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
     # A copy of a node's directory would not include its database.
-    kinds = tuple(name for name in BY_NAME if name not in ("older_disk", "clone"))
+    kinds = tuple(name for name in COMMON if name not in ("older_disk", "clone"))
     mutations = ()
     client_module = "tests.torture.postgresql_client"
 

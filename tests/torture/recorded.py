@@ -16,14 +16,14 @@ from tests.torture.options import Options
 from tests.torture.orm_client import OrmWork
 from tests.torture.records import Records
 from tests.torture.report import Report, unavailability
-from tests.torture.schedule import BY_NAME
+from tests.torture.schedule import COMMON
 from tests.torture.workload import Workload
 
 SHOWN = 10  # broken promises that the clients have noticed
 
 
 class Recorded(Workload):
-    kinds = tuple(BY_NAME)
+    kinds = COMMON
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from tests.torture.nemesis import Strike
-from tests.torture.schedule import KINDS
+from tests.torture.schedule import BY_NAME
 
 WINDOW: Final = 1.0  # after so many seconds without an acknowledged command, the cluster counts as unavailable
 LISTED: Final = 12  # the number of windows in the text
@@ -114,7 +114,7 @@ class Report(msgspec.Struct):
 
     def _faults(self) -> list[str]:
         lines = [f"{sum(self.faults.values()):,} faults in {self.rounds} rounds, {self.node_restarts} node restarts:"]
-        for kind in KINDS:
+        for kind in BY_NAME.values():
             if self.faults.get(kind.name):
                 lines.append(f"  {self.faults[kind.name]:>5}  {kind.name:<20} {kind.title}")
         return [*lines, ""]

@@ -25,6 +25,7 @@ from tests.torture.reads import Reads
 from tests.torture.recorded import Commands, Orm
 from tests.torture.report import Report
 from tests.torture.schedule import Round, Schedule
+from tests.torture.sick_host import SickHost
 from tests.torture.workload import Workload
 
 WORKLOADS: dict[str, type[Workload]] = {
@@ -34,6 +35,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "feed": Feed,
     "locks": Locks,
     "reads": Reads,
+    "sick-host": SickHost,
 }
 START_TIMEOUT = 120.0  # seconds, for the first leader
 RECOVERY_TIMEOUT = 90.0  # seconds, from the end of all faults of a round to an acknowledged command
@@ -164,8 +166,11 @@ class _Run:
     # Faults
 
     def _rounds(self, end: float) -> None:
-        for round in Schedule(self._options.seed, self._options.nodes, self._options.kinds or self._workload.kinds):
-            if clock.monotonic() >= end and self._workload.is_finished():
+        options, workload = self._options, self._workload
+        for round in Schedule(options.seed, options.nodes, options.kinds or workload.kinds, workload.fault_seconds):
+            # Faults that last long are few, so each kind comes once, however short the run.
+            is_due = workload.fault_seconds and round.number <= len(options.kinds or workload.kinds)
+            if clock.monotonic() >= end and workload.is_finished() and not is_due:
                 return
             self._report.rounds = self._round = round.number
             self._one_round(round)

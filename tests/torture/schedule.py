@@ -63,7 +63,17 @@ KINDS: Final = (
     Kind("pause_holder", 0, "SIGSTOP of the client that holds the write lock, then SIGCONT", longest=8.0),
     Kind("isolate_holder", 1, "the node of the client that holds the write lock cut off from all others"),
 )
-BY_NAME: Final = {kind.name: kind for kind in KINDS}
+# Only the workload `sick-host` has these.
+SICK_HOST_KINDS: Final = (
+    Kind("apply_blocked", 1, "another program keeps a node from applying the log"),
+    Kind("apply_blocked_leader", 1, "another program keeps the leader from applying the log", at_leader=True),
+    Kind("far_behind", 1, "a node that gets to apply one batch every few seconds"),
+    Kind("snapshot", 1, "a node that has lost its database, and fetches a snapshot slowly"),
+    Kind("mute", 1, "a node that hears and cannot send"),
+    Kind("deaf_leader", 1, "a leader that sends and does not hear", at_leader=True),
+)
+BY_NAME: Final = {kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS)}
+COMMON: Final = tuple(kind.name for kind in KINDS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +98,9 @@ class Round:
 class Schedule:
     """An endless iterator of rounds. Every kind of fault comes once before any comes a second time."""
 
-    def __init__(self, seed: int, nodes: int, kinds: tuple[str, ...] = tuple(BY_NAME)) -> None:
+    def __init__(self, seed: int, nodes: int, kinds: tuple[str, ...] = COMMON, lasts: float = 0.0) -> None:
+        """With `lasts`, every fault lasts so many seconds."""
+        self._lasts = lasts
         self._rng = random.Random(f"torture/{seed}/{nodes}")
         self._minority = (nodes - 1) // 2
         self._kinds = kinds
@@ -118,7 +130,7 @@ class Schedule:
         return self._deck.pop()
 
     def _fault(self, name: str) -> Fault:
-        lasts = self._rng.uniform(0.3, BY_NAME[name].longest)
+        lasts = self._lasts or self._rng.uniform(0.3, BY_NAME[name].longest)
         return Fault(name, self._rng.uniform(0.0, 1.5), lasts, self._rng.randrange(1 << 30))
 
     def _cost(self, name: str) -> int:

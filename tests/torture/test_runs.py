@@ -12,6 +12,7 @@ import pytest
 
 from tests import services
 from tests.seeds import FIRST_SEED
+from tests.torture.sick_host import SickHost
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(900)]
@@ -35,16 +36,16 @@ def start(directory, arguments, seed=FIRST_SEED):
     )
 
 
-def report_of(run):
-    output, progress = run.communicate(timeout=400)
+def report_of(run, timeout=400):
+    output, progress = run.communicate(timeout=timeout)
     assert output, progress
     report = json.loads(output)
     assert run.returncode == bool(report["violations"])
     return report
 
 
-def passed(directory, arguments):
-    report = report_of(start(directory, arguments))
+def passed(directory, arguments, timeout=400):
+    report = report_of(start(directory, arguments), timeout)
     assert report["violations"] == [], f"{report['command']}\n" + "\n\n".join(report["violations"])
     assert (report["verdict"], report["databases_equal"]) == ("passed", True)
     return report
@@ -114,6 +115,13 @@ def test_a_workload_keeps_its_promises(directory, arguments, least):
     report = passed(directory, f"--nodes 3 --minutes 0.3 --workload {arguments}")
     assert report["rounds"] >= 2
     assert {what: report["figures"][what] for what in least if report["figures"][what] < least[what]} == {}
+
+
+@pytest.mark.long("torture")
+def test_a_sick_host_does_not_stop_the_others(directory):
+    """The run goes on until each kind of fault has come once."""
+    report = passed(directory, "--workload sick-host --nodes 3 --minutes 0.1", timeout=800)
+    assert set(report["faults"]) == set(SickHost.kinds)
 
 
 # Planted bug -> the run that finds it, and the violation. local-clock-after takes minutes, and is left out.

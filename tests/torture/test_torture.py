@@ -28,7 +28,7 @@ from tests.torture.network import NamespaceNetwork, NetworkUnavailable
 from tests.torture.proxy import ProxyNetwork
 from tests.torture.records import Broken, Called, Ended, Recorder, Records
 from tests.torture.report import Report, Window, unavailability
-from tests.torture.schedule import BY_NAME, KINDS, Schedule
+from tests.torture.schedule import BY_NAME, COMMON, KINDS, Schedule
 
 # Schedule
 
@@ -41,7 +41,7 @@ def test_a_seed_is_a_schedule():
 
 def test_every_kind_of_fault_has_its_turn_once_before_any_has_its_second():
     struck = [fault.kind for round in itertools.islice(Schedule(seed=1, nodes=5), len(KINDS)) for fault in round.faults]
-    assert set(struck) == set(BY_NAME)
+    assert set(struck) == set(COMMON)
 
 
 @pytest.mark.parametrize("nodes", [3, 5, 7])

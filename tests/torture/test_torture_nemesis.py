@@ -8,7 +8,7 @@ import pytest
 
 from tests.torture import nemesis as module
 from tests.torture.nemesis import Nemesis
-from tests.torture.schedule import BY_NAME, Fault, Schedule
+from tests.torture.schedule import BY_NAME, COMMON, Fault, Schedule
 
 
 class Node:
@@ -175,10 +175,10 @@ def test_every_schedule_ends_with_all_healed(world, now):
         advance(nemesis, now, 0.1)
         assert is_whole(cluster, recorder), round
     assert nemesis.found == []
-    assert {strike.kind for strike in nemesis.strikes} == set(BY_NAME)
+    assert {strike.kind for strike in nemesis.strikes} == set(COMMON)
 
 
-@pytest.mark.parametrize("kind", sorted(BY_NAME))
+@pytest.mark.parametrize("kind", sorted(COMMON))
 def test_every_fault_does_something_and_healing_ends_it(world, now, kind):
     cluster, recorder, nemesis = world
     strike = nemesis.strike(fault(kind, 5.0))

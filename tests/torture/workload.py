@@ -24,6 +24,7 @@ class Workload(ABC):
     engine: ClassVar[str] = "raftlog.backends.sqlite3"
     settings: ClassVar[dict[str, Any]] = {}  # further keys of RAFTLOG
     kinds: ClassVar[tuple[str, ...]]  # the faults that its clients and checks allow for
+    fault_seconds: ClassVar[float] = 0.0  # how long each fault lasts; 0 for a few seconds, at random
     mutations: ClassVar[tuple[str, ...]] = ()  # planted bugs that it must find
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
