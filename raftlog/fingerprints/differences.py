@@ -307,6 +307,10 @@ def _differing_keys(ours: list[tuple[list[Any], bytes]], theirs: list[tuple[list
 
 BY_HAND: Final = "not by an entry"
 _KINDS: Final = {COMMAND: "command", TRANSACTION: "transaction", SCHEMA: "schema"}
+LIKELY_CAUSE: Final = (
+    "by hand or, on SQLite, by a process that runs with Django's own ENGINE, as when a uwsgi.ini or a service file "
+    "sets another DJANGO_SETTINGS_MODULE"
+)
 
 
 class Divergence(msgspec.Struct, frozen=True):
@@ -331,7 +335,7 @@ class Divergence(msgspec.Struct, frozen=True):
         if self.command:
             by = f"the command {self.command!r} version {self.version} gave a different result here"
         elif self.cause == BY_HAND:
-            by = "it was modified outside the log"
+            by = f"it was modified outside the log ({LIKELY_CAUSE})"
         else:
             by = f"a {self.cause} entry" if self.cause != "unknown" else "by an entry that is no longer known"
         rows = "; ".join(map(str, self.rows))

@@ -18,7 +18,7 @@ from raftlog.client.session import ClientSession
 from raftlog.consensus.entries import RESERVE
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.fingerprints.compare import REPAIR_ADVICE, AskPeer, Comparison
-from raftlog.fingerprints.differences import BY_HAND, ScanEnded, pausing, remainders
+from raftlog.fingerprints.differences import BY_HAND, LIKELY_CAUSE, ScanEnded, pausing, remainders
 from raftlog.runtime import clock
 from raftlog.runtime.component import Component, request
 from raftlog.runtime.ports import APPLIED, REFUSED
@@ -62,6 +62,7 @@ class Scanner(Component):
         self._proposed: dict[str, Remainder] = {}  # the last remainder of each table that this node got into the log
         self._disputed: list[str] = []  # tables whose remainders differ between voters, without a majority
         self._stale: dict[str, str] = {}  # table -> how one of its indexes is stale, as of the last routine scan
+        self._changes_seen = 0  # how many changes by other programs the last whole scan has covered
         self._has_found_edit = False  # whether a scan has found an edit, even if its rows could not be identified
         self.add_thread("scan", self._main, inf)  # it is throttled, and may take hours
 
@@ -75,6 +76,8 @@ class Scanner(Component):
             f"the rows of {table} differ between hosts, and no majority agrees. Run `manage.py raft digest`"
             for table in self._disputed
         ]
+        if self._watch.last_certain_change > self._changes_seen and self._comparison.divergence is None:
+            warnings.append(f"the database was written to outside the log ({LIKELY_CAUSE}). Its rows are being checked")
         return {"warnings": warnings}
 
     @request("remainders")
@@ -84,16 +87,16 @@ class Scanner(Component):
     def _main(self, set_status: Callable[[str], None]) -> None:
         """Run the thread's main loop."""
         # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not scan every row.
-        seen, next_scrub = 0, clock.monotonic() + (FIRST_SCAN_DELAY if self._comparison.is_alone() else 0.0)
+        next_scrub = clock.monotonic() + (FIRST_SCAN_DELAY if self._comparison.is_alone() else 0.0)
         while not self.stopping.is_set():
             if self._history is not self._watch.history:  # a snapshot may have brought unhashed tables
                 self._history, self._found, next_scrub = self._watch.history, {}, 0.0
-            changes = self._watch.changes
+            changes, seen = self._watch.changes, self._changes_seen
             if not self._watch.diverged and self._watch.history.last_index:
                 set_status("comparing tables with their sums")
                 is_due = changes != seen or clock.monotonic() >= next_scrub
                 if is_due and self.scan(REST_AFTER_CHANGE if changes != seen else REST_ROUTINE):
-                    seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
+                    self._changes_seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
                 self.scan_unhashed()
                 self.establish()
             set_status("waiting for a reason to compare tables")

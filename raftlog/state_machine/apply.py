@@ -80,6 +80,7 @@ class DatabaseStateMachine:
         self.healthy = True
         self.last_error = ""
         self._check_error: str | None = None  # a `last_error` that notice_other_writers() set and may clear
+        self._watched_port: object = None  # the connection's port at the last notice_other_writers()
         # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
         # If None, apply() raises instead. The node sets it once, before apply starts.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
@@ -318,8 +319,9 @@ class DatabaseStateMachine:
             if self.watch.diverged and not self._is_divergence_saved:
                 write_diverged(database.connection, self.watch.diverged)
                 self._is_divergence_saved = True
+            is_known, self._watched_port = self._watched_port is database.transactions, database.transactions
             if database.was_changed_elsewhere():
-                self.watch.changed_elsewhere(self.last_applied)
+                self.watch.changed_elsewhere(self.last_applied, is_certain=is_known)
             database.transactions.release_space()
             while self.chores:
                 database.close()

@@ -55,6 +55,7 @@ class Watch:
         self.diverged = diverged
         # How often changed_elsewhere() has noted commits of another connection.
         self.changes = 0
+        self.last_certain_change = 0  # what `changes` was after the last one that another program surely made
         # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
         self._unhashed: Unhashed = {}  # what note_unhashed() has noted since take_unhashed()
@@ -89,9 +90,12 @@ class Watch:
         if wanted is not None:
             raise NeedsSnapshot(*wanted)
 
-    def changed_elsewhere(self, applied_index: int) -> None:
+    def changed_elsewhere(self, applied_index: int, *, is_certain: bool) -> None:
+        """A new connection cannot tell whether the database has changed, so that counts as an uncertain change."""
         with self._condition:
             self.changes += 1
+            if is_certain:
+                self.last_certain_change = self.changes
             self.changed_at = self.changed_at or applied_index
             self._condition.notify_all()
 

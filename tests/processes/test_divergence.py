@@ -6,6 +6,7 @@ Rule: fingerprints.
 import json
 import os
 import sqlite3
+import subprocess
 
 import pytest
 
@@ -170,6 +171,17 @@ def test_a_row_edited_by_hand_is_found_and_named(cluster, role, sql, here, there
     if role == 0:
         assert_kept_apart(cluster, victim)
     heal(cluster, victim)
+
+
+def test_a_process_with_the_stock_engine_is_reported_as_the_likely_cause(cluster):
+    victim = cluster[roles(cluster)[1]]
+    assert victim.status(timeout=10)["warnings"] == []
+    write = "from demo_site.bank.models import Account; Account.objects.create(name='stock', balance=0, paid_in=0)"
+    stock = victim.environment | {"DJANGO_SETTINGS_MODULE": "tests.processes.stock_settings"}
+    subprocess.run([*victim.command, *SHELL, write], env=stock, check=True)
+    wait_for_divergence(cluster, victim.node_id, clock.monotonic())
+    assert "a process that runs with Django's own ENGINE" in " ".join(victim.status(timeout=10)["problems"])
+    heal(cluster, victim.node_id)
 
 
 def test_an_edit_of_an_unhashed_table_is_found_when_the_majority_has_established_its_checksum(cluster):
