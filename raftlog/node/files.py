@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import logging
-import os
 import sqlite3
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
 from math import inf
 from pathlib import Path
 from typing import Any, Final
@@ -21,30 +21,33 @@ from raftlog.exceptions import InvalidEntry, LogCompacted, SnapshotError, Storag
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.apply import MAX_APPLY_BYTES
-from raftlog.runtime.component import Component, request
+from raftlog.runtime.component import STEP_TIMEOUT, Component, request
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.media import check_root, describe_loss, unpack_files
 from raftlog.state_machine.batch import entries
 from raftlog.state_machine.files.catalog import locked
-from raftlog.state_machine.files.machine import FileMachine
+from raftlog.state_machine.files.machine import MISSING, FileMachine
 from raftlog.state_machine.files.media import Media, is_configured
 
 logger = logging.getLogger("raftlog.apply")
 
 RETRY_INTERVAL: Final = 0.5  # seconds between attempts at an entry that this host's disk has refused
 PURGE_INTERVAL: Final = 1.0  # seconds after a change until the contents that it has replaced are freed
+CHECK_INTERVAL: Final = 3.0  # the least seconds between two comparisons of MEDIA_ROOT with the catalog
+CHECK_REST: Final = 100  # the ratio of the time between two comparisons to the time that one takes
 MAX_SHOWN: Final = 20  # changed files in one answer
 STOP_DELAY: Final = 1.0  # seconds for which a stopping node lets its database catch up with its files
 
 
 class Files(Component):
-    """Runs the `files` thread. Create it before the RaftServer starts. Raises StorageError."""
+    """Runs the `files` and `media-check` threads. Create it before the RaftServer starts. Raises StorageError."""
 
     def __init__(self, settings: Settings, service: RaftServer, database_index: int) -> None:
         super().__init__(settings.node_id, service.died)
         self._state = state = service.state
         self.problem = ""  # why the next entry cannot be applied. Only the thread changes it
+        self._changed: dict[str, Any] | None = None  # the last result of the `media-check` thread
         # Guards the fields below, and any change of `state.files.index` other than advance().
         self._lock = threading.Lock()
         self._machine = FileMachine(Media(settings.data_dir, django_settings.MEDIA_ROOT, self._note_aside))
@@ -62,6 +65,11 @@ class Files(Component):
         finally:
             self._machine.close()
         self.add_thread("files", self._main)
+        # A project whose hosts share MEDIA_ROOT, for example over NFS, has silenced that warning.
+        if django_settings.MEDIA_ROOT and (
+            self._is_configured or "raftlog.W001" not in django_settings.SILENCED_SYSTEM_CHECKS
+        ):
+            self.add_thread("media-check", self._check_main)
 
     def _own_root(self) -> contextlib.ExitStack:
         """Lock MEDIA_ROOT, because a second node would apply old entries over this one's files. Raises OSError."""
@@ -82,7 +90,15 @@ class Files(Component):
         super().ask_to_stop()
 
     def status(self) -> dict[str, Any]:
-        return {"problems": list(filter(None, [(problem := self.problem) and f"apply: {problem}", self._loss]))}
+        problems = list(filter(None, [(problem := self.problem) and f"apply: {problem}", self._loss]))
+        if not ((changed := self._changed) and changed["count"]):
+            return {"problems": problems}
+        remedy = "Run `manage.py raft digest` to list them" if self._is_configured else "Use ReplicatedStorage"
+        warning = (
+            f"files in MEDIA_ROOT did not come through the log, so other hosts differ ({changed['count']:,}; for "
+            f"example, {' '.join(changed['first'][0])}). {remedy}, and write files only through the storage"
+        )
+        return {"problems": problems, "warnings": [warning]}
 
     def log_must_keep_after(self) -> int:
         return self._state.files.index
@@ -90,18 +106,32 @@ class Files(Component):
     @request("changed_files")
     def _changed_files(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return the "count" of files that were changed by their paths, and the "first" few as (name, how)."""
-        media, changed = self._machine.media, []
-        with contextlib.closing(FileMachine(media)) as machine:  # a connection for this thread
-            if machine.exists:
-                with self._lock:
-                    names = machine.names()
-                for parent, _, files in os.walk(media.root):
-                    names.update(os.fsencode(os.path.relpath(f"{parent}/{name}", media.root)) for name in files)
-                for name in sorted(names):
-                    with self._lock:  # for one file at a time, so that uploads continue
-                        if how := machine.local_change(name):
-                            changed.append((name.decode(errors="backslashreplace"), how))
-        return {"count": len(changed), "first": changed[:MAX_SHOWN]}
+        changed = self._find_changes()
+        first = list(islice(changed, MAX_SHOWN))
+        return {"count": len(first) + sum(1 for _ in changed), "first": first}
+
+    def _find_changes(self) -> Iterator[tuple[str, str]]:
+        with contextlib.closing(FileMachine(self._machine.media)) as machine:  # a connection for this thread
+            present = ((name, True) for name in machine.media.file_names())
+            for name, is_present in chain(present, ((name, False) for name in machine.names())):
+                if self.stopping.is_set():
+                    return
+                with self._lock:  # for one file at a time, so that uploads continue
+                    how = machine.local_change(name)
+                if how and is_present != (how == MISSING):
+                    yield name.decode(errors="backslashreplace"), how
+
+    def _check_main(self, set_status: Callable[[str], None]) -> None:
+        pause = CHECK_INTERVAL
+        while True:
+            set_status("waiting to compare MEDIA_ROOT with the log")
+            if self.stopping.wait(pause):
+                return
+            set_status("comparing MEDIA_ROOT with the log")
+            began_at = clock.monotonic()
+            with contextlib.suppress(OSError, sqlite3.Error):  # a snapshot may be replacing the catalog
+                self._changed = self._changed_files({}) if len(self._state.raft.configuration.servers) > 1 else None
+            pause = min(max(CHECK_INTERVAL, CHECK_REST * (clock.monotonic() - began_at)), STEP_TIMEOUT / 2)
 
     def install(self, path: Path, header: SnapshotHeader) -> None:
         """Replace the files with those of a snapshot. Called by the apply thread. Raises SnapshotError, OSError."""

@@ -93,7 +93,10 @@ def test_existing_data_is_adopted_and_writes_pass_through_both_backends(tmp_path
     (tmp_path / "own/base.py").write_text(BACKEND.format(vendor=vendor, package="django.db"))
     manage("migrate", DJANGO_SETTINGS_MODULE="app")
     (tmp_path / "own/base.py").write_text(BACKEND.format(vendor=vendor, package=package))
-    manage("raft", "init", "--adopt", "--noinput")
+    (tmp_path / "data/assets").mkdir()
+    for printed in (manage("raft", "init", "--adopt", "--noinput"), manage("raft", "check", "--json")):
+        assert "the cache 'default'" in printed
+        assert ("assets/" in printed) == (vendor == "sqlite3")
     manage("shell", "-c", WRITE)
     entries = manage("raft", "log", "--json").splitlines()
     assert sum("django_content_type" in entry for entry in entries) >= 2

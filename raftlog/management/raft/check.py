@@ -2,7 +2,8 @@
 
 Checks the settings, the data directory, the database, its pooler and the port. It also contacts every other member
 using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down is only a warning,
-because nodes are started one at a time.
+because nodes are started one at a time. So is anything that it finds and raftlog does not replicate, such as files
+beside the database and local caches.
 
 exit codes:
   0  all checks passed
@@ -23,6 +24,7 @@ from django.db import DatabaseError, connections
 from django.db.migrations.executor import MigrationExecutor
 
 from raftlog.backup.elsewhere import find_member
+from raftlog.backup.local_state import find_local_state
 from raftlog.checks import TAG
 from raftlog.cluster.ask import fetch_status
 from raftlog.conf import Settings, SettingsError, load_settings
@@ -43,6 +45,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
         rows += [directory_row(settings), database_row(settings), *pooler_rows(settings), port_row(settings)]
+        rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
     output.show(table(["what", "result", "detail"], rows))
     failed = any(row[1] == FAILED for row in rows)

@@ -3,7 +3,8 @@
 You only need this for a database that Django created without raftlog; if the databases are empty, just start the nodes.
 Back up the database, change its ENGINE to raftlog's, stop every process that uses it, and run this command on its host.
 Your rows stay where they are, and raftlog's own tables are created next to them. If STORAGES has a
-ReplicatedStorage, the files in MEDIA_ROOT are adopted too.
+ReplicatedStorage, the files in MEDIA_ROOT are adopted too. Before it asks for confirmation, the command lists what it
+finds that will not be replicated, such as files beside the database and local caches.
 
 MEMBERS lists all hosts and is the same on each of them. The other hosts start with empty data directories and
 databases, and wait until `raft add` adds them. They then receive a snapshot of the database.
@@ -31,6 +32,7 @@ from django.db import connections
 from raftlog.backup.adopt import adopt, count_files, earlier_log, has_begun
 from raftlog.backup.elsewhere import count_missing, find_member
 from raftlog.backup.empty import move_directory, now_stamp
+from raftlog.backup.local_state import find_local_state
 from raftlog.backup.losses import Loss, entries_not_applied
 from raftlog.backup.store import BackupError
 from raftlog.cluster.ask import fetch_status
@@ -68,7 +70,13 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.line("Then:")
     output.show(render_steps(steps))
     output.result(
-        {"node_id": settings.node_id, "cluster_id": configuration.cluster_id, "tables": tables, "steps": steps}
+        {
+            "node_id": settings.node_id,
+            "cluster_id": configuration.cluster_id,
+            "tables": tables,
+            "not_replicated": find_local_state(settings),
+            "steps": steps,
+        }
     )
 
 
@@ -88,6 +96,11 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     earlier = earlier_log(settings, found.applied_index)
     if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)
+    if local_state := find_local_state(settings):
+        output.line("The following will not be replicated, and may differ between hosts:", "yellow")
+        for line in local_state:
+            output.line(f"  {line}")
+        output.line("To replicate files, move them under MEDIA_ROOT and write them through ReplicatedStorage.")
     question = f"Create the cluster {settings.cluster} from {name} ({rows})?"
     if earlier:
         question = f"Move {earlier} aside and create a new cluster from {name} ({rows})?"

@@ -8,6 +8,7 @@ from __future__ import annotations
 import fcntl
 import sqlite3
 import stat
+from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.consensus.entries import HEADER_BYTES, KEY, client_header
@@ -17,6 +18,7 @@ from raftlog.state_machine.files.catalog import has_catalog, locked, open_catalo
 from raftlog.state_machine.files.change import FileChange, decode_change, name_error, parents_of
 from raftlog.state_machine.files.media import Media
 
+MISSING: Final = "is missing"
 UPLOAD_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time, after which an unfinished upload is removed
 
 
@@ -130,16 +132,21 @@ class FileMachine:
 
     def local_change(self, name: bytes) -> str:
         """Say how the file `name` in MEDIA_ROOT differs from the catalog, or return "". Contents are not compared."""
-        known = self._one("SELECT size FROM files WHERE name = ? AND removed IS NULL AND content IS NOT NULL", name)
+        sql = "SELECT size FROM files WHERE name = ? AND removed IS NULL AND content IS NOT NULL"
+        known = self.exists and self._one(sql, name)
         if not stat.S_ISREG(self.media.mode_of(name)):
-            return "is missing" if known else ""
+            return MISSING if known else ""
         if not known:
             return "was not saved through the storage"
         size = self.media.path(name).stat().st_size
         return "" if size == known[0] else f"has {size:,} bytes instead of {known[0]:,}"
 
-    def names(self) -> set[bytes]:
-        return {name for (name,) in self.catalog.execute("SELECT name FROM files WHERE removed IS NULL") if name}
+    def names(self) -> Iterator[bytes]:
+        """Yield the names of all files and directories, without keeping a transaction open."""
+        sql, last = "SELECT name FROM files WHERE removed IS NULL AND name > ? ORDER BY name LIMIT 1000", b""
+        while self.exists and (rows := self.catalog.execute(sql, (last,)).fetchall()):
+            yield from (name for (name,) in rows)
+            (last,) = rows[-1]
 
     def _one(self, sql: str, *parameters: object) -> Any:
         cursor = self.catalog.execute(sql, parameters)

@@ -78,6 +78,11 @@ class Media:
                     if stat.S_ISDIR(found.st_mode):
                         pending.append(name + b"/")
 
+    def file_names(self) -> Iterator[bytes]:
+        """Yield the names of the files in MEDIA_ROOT. Unlike walk(), this tolerates concurrent changes."""
+        for parent, _, files in os.walk(self.root):
+            yield from (os.fsencode(os.path.relpath(f"{parent}/{name}", self.root)) for name in sorted(files))
+
     # Contents
 
     def write(self, content: int, offset: int, chunks: Iterable[bytes], mode: int | None, modified: int) -> None:
