@@ -110,6 +110,8 @@ class Settings:
     read_lease: bool = _option(False)
     # How old reads may be. 0: fresh reads. inf: this host's database as it is, even without a node or a leader.
     max_staleness: float = _option(0.0, 0, float("inf"), "seconds")
+    # How old the reads after the first of a request or task may be. The default is 0 if a query cache is installed.
+    max_later_query_staleness: float = _option(1.0, 0, 1, "seconds")
     # Alias in STORAGES for backups and archived entries; "": none.
     backup_storage: str = _option("")
     # Bearer token for reading the metrics from other hosts. If empty, only this host can read them.
@@ -207,6 +209,12 @@ def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
         raise SettingsError(error.problems) from None
 
 
+def query_caches() -> list[str]:
+    """Return the installed apps that cache query results, where one stale row would stay until it changes again."""
+    installed = django_settings.INSTALLED_APPS if django_settings.configured else ()
+    return sorted({app.partition(".")[0] for app in installed} & {"cachalot", "cacheops"})
+
+
 def absorb_environment() -> dict[str, Any]:
     """Copy the environment's settings into RAFTLOG and return it. Tests can then override any key."""
     django_settings.RAFTLOG = merged = {**getattr(django_settings, "RAFTLOG", {}), **environment.read(_TYPES)[0]}
@@ -258,6 +266,8 @@ class _Reader:
         }
         if "HEARTBEAT_INTERVAL" not in self.raw:
             values["heartbeat_interval"] = min(0.1, values["election_timeout"] / 5)
+        if "MAX_LATER_QUERY_STALENESS" not in self.raw and query_caches():
+            values["max_later_query_staleness"] = 0.0
         for name in ("tls_certificate", "tls_key", "tls_ca"):
             path = self._typed(name.upper(), _PATH, None)
             values[name] = Path(path) if path else None

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import io
 import locale
 import os
-import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
@@ -23,7 +21,6 @@ from raftlog.backends.freshness import Freshness
 from raftlog.client import effects, propose, uploads
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import InsideTransaction
-from raftlog.snapshots.space import MIN_FREE
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.files.change import CHUNK_BYTES, TEMPORARY, FileChange, name_error
 
@@ -43,6 +40,7 @@ class ReplicatedStorage(FileSystemStorage):
         NotProposed: The cluster is unavailable, and nothing was changed.
         OutcomeUnknown: The call timed out, and may still take effect.
         ReadNotConfirmed: No leader has confirmed that this host's files are up to date.
+        OSError: With ENOSPC, this host or a majority has no room for the file. Nothing was changed.
         InsideTransaction: A command has used the storage.
         SuspiciousFileOperation: A symbolic link leads out of MEDIA_ROOT, or a write would follow one.
     """
@@ -136,8 +134,8 @@ class ReplicatedStorage(FileSystemStorage):
         directory = Path(path).parent
         if directory.is_file():
             raise FileExistsError(f"{directory} exists and is not a directory.")
-        with self._upload(overwrite=self._allow_overwrite) as upload:  # type: ignore[attr-defined]
-            upload.write(self._while_there_is_room(_as_bytes(content), path), path)
+        with self._upload(_size_of(content), overwrite=self._allow_overwrite) as upload:  # type: ignore[attr-defined]
+            upload.write(_as_bytes(content), path)
             refused = [name]
             while True:
                 try:
@@ -161,27 +159,19 @@ class ReplicatedStorage(FileSystemStorage):
             uploads.raise_for("ENOTEMPTY", path)
         return uploads.delete(self._name_in_log(path), path)
 
-    def _put(self, path: str, chunks: Iterable[bytes], *, overwrite: bool) -> None:
+    def _put(self, path: str, chunks: Iterable[bytes], size: int = 0, *, overwrite: bool) -> None:
         name = self._name_in_log(path)
-        with self._upload(overwrite=overwrite) as upload:
-            upload.write(self._while_there_is_room(chunks, path), path)
+        with self._upload(size, overwrite=overwrite) as upload:
+            upload.write(chunks, path)
             upload.save(name, path)
 
-    def _upload(self, *, overwrite: bool) -> uploads.Upload:
+    def _upload(self, size: int, *, overwrite: bool) -> uploads.Upload:
         # The encoder does not check types, and an entry that cannot be decoded would stop every host.
         modes = self.file_permissions_mode, self.directory_permissions_mode
         file, directory = (None if mode is None else mode & 0o7777 for mode in modes)
-        return uploads.Upload(FileChange("save", overwrite=bool(overwrite), file_mode=file, directory_mode=directory))
-
-    def _while_there_is_room(self, chunks: Iterable[bytes], path: str) -> Iterator[bytes]:
-        """Refuse a file for which this host has no room, because a committed one would stop it until it has."""
-        directory, size = next(filter(Path.is_dir, Path(path).parents)), 0
-        for chunk in chunks:
-            size += len(chunk)
-            if (free := shutil.disk_usage(directory).free) < size + MIN_FREE:
-                text = f"only {free:,} bytes are free, and raftlog leaves {MIN_FREE:,} for its log. Free up space"
-                raise OSError(errno.ENOSPC, text, path)
-            yield chunk
+        return uploads.Upload(
+            FileChange("save", overwrite=bool(overwrite), file_mode=file, directory_mode=directory), size
+        )
 
     def _is_in_media_root(self) -> bool:
         return bool(settings.MEDIA_ROOT) and Path(self.location).is_relative_to(os.path.abspath(settings.MEDIA_ROOT))
@@ -222,7 +212,7 @@ class _StoredFile(File):  # type: ignore[type-arg]
 class _WrittenFile(io.FileIO):
     """A temporary file that is replicated when it is closed."""
 
-    def __init__(self, path: str, put: Callable[[Iterable[bytes]], None]) -> None:
+    def __init__(self, path: str, put: Callable[[Iterable[bytes], int], None]) -> None:
         with tempfile.TemporaryFile(dir=settings.FILE_UPLOAD_TEMP_DIR) as file:
             super().__init__(os.dup(file.fileno()), "r+")
         self.name, self._put = path, put
@@ -231,9 +221,17 @@ class _WrittenFile(io.FileIO):
         if not self.closed:
             try:
                 self.seek(0)
-                self._put(iter(partial(self.read, CHUNK_BYTES), b""))
+                self._put(iter(partial(self.read, CHUNK_BYTES), b""), os.fstat(self.fileno()).st_size)
             finally:
                 super().close()
+
+
+def _size_of(content: Any) -> int:
+    """Return the size that `content` reports, or 0. A stream, for example, has none."""
+    try:
+        return int(content.size)
+    except (AttributeError, TypeError, ValueError, OSError):
+        return 0
 
 
 def _as_bytes(content: Any) -> Iterator[bytes]:

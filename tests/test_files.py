@@ -186,14 +186,35 @@ def test_a_large_file_takes_little_memory(log, storage, tmp_path):
     assert (log.hosts[1].root / "large").stat().st_size == 24 * CHUNK_BYTES
 
 
-def test_a_file_for_which_this_host_has_no_room_is_refused_and_discarded(log, storage, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=(64 + 2) << 20))
-    with pytest.raises(OSError, match="Free up space") as raised:
+def test_a_file_without_room_is_refused_before_any_of_it_is_sent(log, storage):
+    log.check_space = lambda space: "host b is full" * (space.file > 2 * CHUNK_BYTES)
+    with pytest.raises(OSError, match="host b is full") as raised:
         save(storage, "large", bytes(3 * CHUNK_BYTES))
     assert raised.value.errno == errno.ENOSPC
-    assert len(log.entries) == 2
-    log.hosts[1].purge(2)
+    assert not log.entries
+
+
+def test_a_stream_that_outgrows_the_room_is_refused_and_discarded(log, storage):
+    log.check_space = lambda space: "host b is full" * (space.file > 2 * CHUNK_BYTES)
+    stream = SimpleNamespace(chunks=lambda: [bytes(3 * CHUNK_BYTES)])
+    with pytest.raises(OSError, match="host b is full"):
+        storage.save("large", stream)
+    assert len(log.entries) == 3
+    log.hosts[1].purge(3)
     assert tree(log.hosts[1].media.contents) == tree(log.hosts[1].root) == {}
+
+
+def test_an_upload_that_an_outage_interrupts_is_left_to_the_node_to_discard(log, storage):
+    def propose(payloads, timeout, done, propose=log.propose):
+        if log.entries:
+            raise NotProposed("there is no leader")
+        propose(payloads, timeout, done)
+
+    notes = []
+    log.propose, log.note_upload = propose, lambda *note: notes.append(note)
+    with pytest.raises(NotProposed):
+        save(storage, "large", bytes(3 * CHUNK_BYTES))
+    assert notes == [(1, "begun"), (1, "abandoned")]
 
 
 @pytest.mark.parametrize(("size", "error"), [(1, OutcomeUnknown), (2 * CHUNK_BYTES, NotProposed)])

@@ -134,6 +134,8 @@ class BaseTransaction(ABC):
         # The applied index that the entry is based on. PostgreSQL sets it in begin() and look(), SQLite at the first
         # write and after a pause. Until then it has the previous transaction's value.
         self.base = 0
+        # The bytes by which statements that every host replays have enlarged the database, if _gather() can tell.
+        self.growth = 0
         # Why the state is DEAD, or None in any other state.
         self._death: Exception | None = None
         self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _reset() clears it
@@ -325,6 +327,9 @@ class BaseTransaction(ABC):
         size = len(body) + in_parts
         if size > self.max_bytes:
             raise too_large(size, self.max_bytes, (name for name, _ in write_set.tables))
+        if max(size, self.growth) > fragments.FRAGMENT_BYTES:
+            # The fragments are stored in the database before the rows are, and the rows pass through its WAL.
+            self._require_space(size, size + 2 * max(size, self.growth))
         if not in_parts and size <= fragments.FRAGMENT_BYTES:
             return self.apply_result_of(write_set, body)
         stream = os.urandom(16)
@@ -337,6 +342,9 @@ class BaseTransaction(ABC):
             self._discard(stream)
             raise
         raise AssertionError("the fragments have no entry that commits them: this is a bug in raftlog")
+
+    def _require_space(self, log: int, database: int) -> None:
+        self.log.require_space(log, database)
 
     def _discard(self, stream: bytes) -> None:
         """Have the fragments deleted now. After any other failure the log may be out of reach, and they expire."""

@@ -60,7 +60,7 @@ class LocksLost(exceptions.RaftlogError, OperationalError):
 
 
 class TransactionTooLarge(exceptions.PayloadTooLarge, OperationalError):
-    """The transaction exceeds `RAFTLOG["MAX_TRANSACTION_BYTES"]` and was rolled back. Split it into smaller ones."""
+    """The transaction exceeds `RAFTLOG["MAX_TRANSACTION_BYTES"]` or the free disk space, and was rolled back."""
 
 
 class NotReplicable(exceptions.RaftlogError, OperationalError):

@@ -8,7 +8,12 @@ from contextlib import contextmanager
 
 from raftlog.aliases import is_second_alias
 from raftlog.client import effects, propose
-from raftlog.client.exceptions import DatabaseMissing, TransactionNotProposed, TransactionOutcomeUnknown
+from raftlog.client.exceptions import (
+    DatabaseMissing,
+    TransactionNotProposed,
+    TransactionOutcomeUnknown,
+    TransactionTooLarge,
+)
 from raftlog.client.lock_owner import LockOwner, LockService
 from raftlog.client.read_rounds import confirm
 from raftlog.client.session import ClientSession
@@ -18,7 +23,7 @@ from raftlog.conf import load_settings
 from raftlog.consensus.entries import FRAGMENT, RESERVE, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome, RowName
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome, RequiredSpace, RowName
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
 from raftlog.state_machine.transactions.write_set import SETS_SEQUENCES, Reserve, WriteSet, reservation
@@ -59,6 +64,16 @@ class NodeLog:
             failure = TransactionNotProposed(f"nothing was done: {reason}. Try again")
             effects.note_failure(failure)
             raise failure from error
+
+    def require_space(self, log: int, database: int) -> None:
+        try:
+            reason = propose.missing_space(RequiredSpace(log, database))
+        except NotProposed as error:
+            failure = TransactionNotProposed(f"nothing was done: {error}")
+            effects.note_failure(failure)
+            raise failure from error
+        if reason:
+            raise TransactionTooLarge(f"database or disk is full: nothing was changed, because {reason}")
 
     def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> HeldWriteLock | None:
         covering = self._write_locks.schema_lock()

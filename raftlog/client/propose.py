@@ -25,7 +25,7 @@ from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer
+from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, next_key
@@ -33,6 +33,7 @@ from raftlog.state_machine.commands.registry import CommandFunction
 from raftlog.state_machine.failures import SESSION_EXPIRED, decode_failure, proposal_failure, refusal_of
 from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from raftlog.state_machine.questions import is_inside_transaction
+from raftlog.transport.client_messages import RequestFailed
 
 MAX_TIMEOUT: Final = 86_400  # seconds
 
@@ -57,12 +58,19 @@ class Limits(NamedTuple):
     timeout: float
     max_command_bytes: int
     max_staleness: float
+    max_later_query_staleness: float
 
 
 @functools.cache
 def limits() -> Limits:
     settings = load_settings()
-    return Limits(settings.database, settings.proposal_timeout, settings.max_command_bytes, settings.max_staleness)
+    return Limits(
+        settings.database,
+        settings.proposal_timeout,
+        settings.max_command_bytes,
+        settings.max_staleness,
+        settings.max_later_query_staleness,
+    )
 
 
 @receiver(setting_changed)
@@ -160,6 +168,15 @@ def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
 
 
 # Entries of any kind
+
+
+@forks.using_node
+def missing_space(space: RequiredSpace) -> str:
+    """Return why this host or a majority has no room, or "" (rule: disk space). Raises NotProposed."""
+    try:
+        return str(getattr(current_session().proposer, "check_space", lambda space: "")(space))
+    except RequestFailed as error:
+        raise NodeUnavailable(f"the free disk space could not be checked: {error.text}") from error
 
 
 class EntryProposal:
@@ -315,7 +332,7 @@ def _entry(
     command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
-    alias, default_timeout, max_bytes, _ = limits()
+    alias, default_timeout, max_bytes, *_ = limits()
     refuse_inside_transaction(alias, command.name)
     body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
     seconds = default_timeout if timeout is None else timeout

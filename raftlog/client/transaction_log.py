@@ -41,6 +41,12 @@ class TransactionLog(Protocol):
         Raises TransactionOutcomeUnknown, TransactionNotProposed, or WriteLockHeld if another transaction has the lock.
         """
 
+    def require_space(self, log: int, database: int) -> None:
+        """Check that the log and the database can grow by so many bytes (rule: disk space).
+
+        Raises TransactionTooLarge or TransactionNotProposed.
+        """
+
     def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> HeldWriteLock | None:
         """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
@@ -97,6 +103,9 @@ class InlineLog:
         for observer in self.observers:
             observer(index, body, apply_result)
         return apply_result
+
+    def require_space(self, log: int, database: int) -> None:
+        """The database reports a full disk by itself."""
 
     def take_write_lock(self, user: object, timeout: float, **kind: object) -> None:
         """The host's write lock is the only one."""

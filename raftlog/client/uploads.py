@@ -13,7 +13,7 @@ from raftlog.client import effects, propose
 from raftlog.consensus.entries import FILE
 from raftlog.exceptions import NotProposed, OutcomeUnknown, ProposalError
 from raftlog.runtime import forks
-from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome
+from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome, RequiredSpace
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.files.change import CHUNK_BYTES, FileChange, encode_change
 
@@ -65,18 +65,30 @@ def delete(name: bytes, path: str) -> None:
 class Upload:
     """A context manager that sends one file, of which one chunk at a time is in memory. Methods raise like delete()."""
 
-    def __init__(self, options: FileChange) -> None:
+    def __init__(self, options: FileChange, size: int = 0) -> None:
+        """`size` is the expected number of bytes, if it is known. A file without room is then refused at once."""
+        self._size = size
         self._next = options  # the entry that would save the file now
         self._is_saved = False
+        self._is_noted = False  # whether the cluster may have kept a part of it
 
     def __enter__(self) -> Upload:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        # If the cluster is unavailable, waiting for it again would only delay the error. The upload then expires.
-        if self._next.upload and not self._is_saved and not isinstance(error, ProposalError):
+        if not self._is_noted:
+            return
+        is_over = self._is_saved
+        # If the cluster is unavailable, waiting for it again would only delay the error, so the node takes over.
+        if not is_over and not isinstance(error, ProposalError):
             with contextlib.suppress(ProposalError):
                 _propose(FileChange("discard", upload=self._next.upload))
+                is_over = True
+        self._tell_node("ended" if is_over else "abandoned")
+
+    def _tell_node(self, state: str) -> None:
+        if note := getattr(propose.current_session().proposer, "note_upload", None):
+            note(self._next.upload, state)
 
     def write(self, chunks: Iterable[bytes], path: str) -> None:
         """Send all but the last CHUNK_BYTES, so that a small file needs only one entry."""
@@ -96,6 +108,17 @@ class Upload:
         self._is_saved = True
 
     def _send(self, change: FileChange, path: str) -> None:
+        size = max(self._size, change.offset + len(change.data))
+        unsent = size - change.offset
+        try:
+            if reason := propose.missing_space(RequiredSpace(log=unsent, upload=unsent, file=size)):
+                raise OSError(errno.ENOSPC, f"No space left on device: {reason}", path)
+        except ProposalError as error:
+            effects.note_failure(error)
+            raise
         outcome = _propose(change)
         self._next.upload = change.upload or outcome.index
+        if change.action == "write" or outcome.result:  # again for each chunk, because the node may have restarted
+            self._is_noted = True
+            self._tell_node("begun")
         raise_for(outcome.result.decode(), path)

@@ -34,6 +34,7 @@ from raftlog.fingerprints.digest import Digests
 from raftlog.fingerprints.scan import Scanner
 from raftlog.log_fields import log_fields
 from raftlog.node import markers
+from raftlog.node.disk_space import DiskSpace
 from raftlog.node.features import Features
 from raftlog.node.files import Files
 from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
@@ -103,6 +104,7 @@ class Node:
         self.describe: Callable[[int], LogBase]
         # All components that run threads or answer requests, in start order. Filled by start().
         self.components: list[Component] = []
+        self.disk_space: DiskSpace | None = None  # one of them, if the node has a database
         self.history = History(settings.node_id)
         self.refusals = Refusals()
         # When the certificates that `raft run` has loaded expire (transport/certificates.py). Empty without TLS.
@@ -334,11 +336,18 @@ class Node:
                 backups = BackupSchedule(settings, service, storage.log, self.describe, service.died)
                 backups.on_backup = newest.look_now
                 yield backups
-        if not isinstance(machine, DatabaseStateMachine):
-            return
+        if isinstance(machine, DatabaseStateMachine):
+            yield from self._database_components(service, storage, machine, backups)
+
+    def _database_components(
+        self, service: RaftServer, storage: Storage, machine: DatabaseStateMachine, backups: BackupSchedule | None
+    ) -> Iterator[Component]:
+        settings, node_id = self.settings, self.settings.node_id
         machine.on_unknown_entry = service.stop_serving
         files = Files(settings, service, machine.last_applied)
         yield files
+        self.disk_space = DiskSpace(settings, service, self._peers.ask)
+        yield self.disk_space
         service.is_applying = lambda: machine.healthy and not (machine.waits_for() or files.problem)
         service.state.proposals.serve_database(locking_of)
         self._count_sessions = lambda: machine.session_count

@@ -26,8 +26,19 @@ from raftlog.log_fields import log_fields
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.runtime import clock, forks
 from raftlog.runtime.lock_messages import LockReply, LockRequest
-from raftlog.runtime.ports import NOT_PROPOSED, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome, Proposer
+from raftlog.runtime.ports import (
+    NOT_PROPOSED,
+    Claim,
+    ClaimAnswer,
+    ClaimStatus,
+    Draw,
+    DrawnKeys,
+    Outcome,
+    Proposer,
+    RequiredSpace,
+)
 from raftlog.runtime.reads import ReadDone
+from raftlog.runtime.server import RaftServer
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
 from raftlog.storage.markers import ALONE, SEVERAL_VOTERS, is_marked
@@ -182,6 +193,20 @@ class HostProposer:
             return self._service_for(use, timeout).draw_keys(draw, timeout)
         finally:
             self._write_lock_is_over(use)
+
+    def check_space(self, space: RequiredSpace) -> str:
+        """See ports.Proposer. Raises NodeUnavailable or RequestFailed."""
+        use, timeout = object(), self.settings.proposal_timeout
+        try:
+            if isinstance(service := self._service_for(use, timeout), RaftServer):
+                return service.check_space(space)
+            return str(self._client.request("check_space", {"space": space}, timeout, waits=True))
+        finally:
+            self._write_lock_is_over(use)
+
+    def note_upload(self, upload: int, state: str) -> None:
+        """See ports.Proposer. A node in this process would end together with the upload, so only `raft run` is told."""
+        self._client.tell("note_upload", {"upload": upload, "state": state})
 
     def request_locks(self, request: LockRequest) -> LockReply:
         """See ports.Proposer. This process remains the node until owner_ended()."""

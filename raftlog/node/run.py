@@ -68,22 +68,10 @@ def run_node(
     start_when_free(node, on_waiting)
     set_current_node(node)
     host, port = settings.bind
-    to_leader = LeaderRequests(node.service.state)
     answers = NodeRequests(node)
     live = Live(settings.cluster, answers.report, node.service.state)
     node.history.on_event = live.wake
-
-    inbound = Inbound(
-        node.service,
-        node.identity,
-        allow_peer=node.service.knows,
-        admit=node.peer_addresses.admit,
-        on_hello=node.was_connected,
-        refusals=node.refusals,
-        requests=node.requests() | requests_of(answers) | requests_of(live) | dict(requests),
-        deferred_requests={"read_index": answers.read_index} | to_leader.deferred(),
-        client_gone=to_leader.gone,
-    )
+    inbound = _inbound(node, answers, requests_of(live) | dict(requests))
     local = LocalServer(inbound, str(settings.socket_path))
     project = ProjectLoop(asgi_application)
     probes = Probes(
@@ -138,6 +126,28 @@ def run_node(
         )
         return REMOVED
     return 0
+
+
+def _inbound(node: Node, answers: NodeRequests, requests: dict[str, Request]) -> Inbound:
+    # These keep something for each client, until its connection ends.
+    handlers = [each for each in (LeaderRequests(node.service.state), node.disk_space) if each is not None]
+    deferred = {name: handler for each in handlers for name, handler in each.deferred().items()}
+
+    def client_gone(client: object) -> None:
+        for each in handlers:
+            each.client_gone(client)
+
+    return Inbound(
+        node.service,
+        node.identity,
+        allow_peer=node.service.knows,
+        admit=node.peer_addresses.admit,
+        on_hello=node.was_connected,
+        refusals=node.refusals,
+        requests=node.requests() | requests_of(answers) | requests,
+        deferred_requests={"read_index": answers.read_index} | deferred,
+        client_gone=client_gone,
+    )
 
 
 def server_tls(settings: Settings) -> TlsFiles:

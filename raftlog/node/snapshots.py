@@ -74,7 +74,12 @@ class Snapshots(Component):
         rate, space = settings.snapshot_bytes_per_second, partial(space_to_install, machine.alias)
         self.puller = Puller(state, self.healing, ask, directory, rate, self.tally, space)
         self.compactor = Compactor(
-            state, settings, partial(log_files, storage), partial(make_durable, machine.alias), self.stopping
+            state,
+            settings,
+            partial(log_files, storage),
+            partial(make_durable, machine.alias),
+            self.stopping,
+            partial(storage.filesystem.free_space, storage.directory),
         )
         self.compactor.floors.append(files.log_must_keep_after)
         if not (directory / "snapshot").exists():  # otherwise an installation was interrupted, and is resumed now

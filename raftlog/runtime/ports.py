@@ -346,10 +346,21 @@ ChannelFactory = Callable[[str], PeerChannel]
 LONG_ENTRY: Final = b""  # in place of a key: see Proposer.is_being_applied()
 
 
+class RequiredSpace(NamedTuple):
+    """The bytes that an upload or a transaction has yet to write on each host."""
+
+    log: int
+    database: int = 0
+    upload: int = 0  # in DATA_DIR, where a file is collected
+    file: int = 0  # in MEDIA_ROOT
+
+
 class Proposer(Protocol):
     """A caller's access to the log: either the node in this process or a client of the host's node.
 
     A proposer that may need to connect first also has a `may_block()` method, which says whether a call would block.
+    One whose node has disks also has `check_space(RequiredSpace)`, which blocks and returns why this host or a majority
+    has no room, or "". One that can outlive its caller also has `note_upload()`; see node/disk_space.py.
     """
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:

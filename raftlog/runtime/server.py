@@ -87,6 +87,7 @@ class RaftServer:
         self.maintenance: ports.MaintenanceHooks = ports.NoMaintenance()
         # Whether apply makes progress, rather than waiting for the database or a lock. The node sets it before start().
         self.is_applying: Callable[[], bool] = lambda: False
+        self.check_space: Callable[[ports.RequiredSpace], str] = lambda space: ""  # see ports.Proposer
         self._election_timeout = raft.settings.election_timeout
         self._max_payload_bytes = max_payload_bytes
         # The `callers` thread's queue of functions (None ends the thread) and of proposals. Any thread may add to them.

@@ -1,5 +1,7 @@
 """Log compaction. Each node discards the start of its own log when that grows too large or too old, or on request.
 
+A log is also too large when it takes more than is still free on its disk.
+
 The most recent entries are kept, so that a follower can catch up after a brief outage without a snapshot, but only
 within the limits in bytes and age. Three kinds of entries are kept even beyond those:
 
@@ -15,9 +17,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import sys
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from raftlog.conf import Settings
@@ -73,6 +76,7 @@ class Compactor:
     _files: Callable[[], list[LogFile]]  # returns the log's files in order, without their ages; thread-safe
     _make_durable: Callable[[], int]  # make.make_durable() for the node's database
     _stopping: threading.Event  # ends main()
+    _free_space: Callable[[], int] = lambda: sys.maxsize  # bytes, on the disk of the log
     # One callable for each other component that needs the log, such as the archive. It returns the index after which
     # entries must be kept. The node adds these before main() starts.
     floors: list[Callable[[], int]] = field(default_factory=list)
@@ -135,6 +139,9 @@ class Compactor:
             floors["a follower that is pulling a snapshot"] = raft.compaction_floor(now)
             heard = [each for each in raft.progress.values() if now - each.acked_at < raft.settings.catch_up_timeout]
             sent_to_all = min((each.match_index for each in heard), default=last_index)
+        if (free := self._free_space()) < settings.compact_log_bytes:
+            settings = replace(settings, compact_log_bytes=free)
+            floors["a follower that is catching up"] = sent_to_all  # a snapshot would take even more space
         reason = why_compact(settings, files, last_index)
         wanted = keep_from(settings, files, last_index) - 1 if reason else 0
         ends = [file.first_index - 1 for file in files]

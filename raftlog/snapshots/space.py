@@ -1,4 +1,4 @@
-"""Checks for free disk space before a database is copied, because a copy that fills the disk also stops the log."""
+"""Checks for free disk space before anything large is written, because a full disk also stops the log."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import Final, NamedTuple
 
 from raftlog.exceptions import SnapshotError
 
-MIN_FREE: Final = 64 << 20  # bytes that a copy must leave free
+# Bytes that stay free for small writes and for compaction. On a small disk, a tenth of it stays free instead.
+RESERVE: Final = 64 << 20
 
 
 class Size(NamedTuple):
@@ -23,16 +24,22 @@ class Size(NamedTuple):
 Need = tuple[Path, int]  # a file or directory, which need not exist yet, and the bytes that will be written to it
 
 
+def existing_directory(path: Path) -> Path:
+    """Return `path` or its nearest parent that exists, which is on the disk that `path` will be on."""
+    return next(each for each in (path.absolute(), *path.absolute().parents) if each.is_dir())
+
+
 def require_space(purpose: str, needs: Iterable[Need]) -> None:
-    """Raise SnapshotError unless each disk has room for the sum of its needs. Also raises OSError."""
+    """Raise SnapshotError unless each disk has room for the sum of its needs and the reserve. Also raises OSError."""
     disks: dict[int, Need] = {}
     for path, size in needs:
-        directory = next(each for each in (path.absolute(), *path.absolute().parents) if each.is_dir())
+        directory = existing_directory(path)
         device = directory.stat().st_dev
-        disks[device] = directory, disks.get(device, (directory, MIN_FREE))[1] + size
-    for directory, needed in disks.values():
-        if (free := shutil.disk_usage(directory).free) < needed:
+        disks[device] = directory, disks.get(device, (directory, 0))[1] + size
+    for directory, size in disks.values():
+        disk = shutil.disk_usage(directory)
+        if disk.free < (needed := size + min(RESERVE, disk.total // 10)):
             raise SnapshotError(
-                f"{purpose} needs about {needed:,} bytes on the disk of {directory}, but only {free:,} are free: free "
-                "up space or enlarge the disk"
+                f"{purpose} needs about {needed:,} bytes on the disk of {directory}, but only {disk.free:,} are free: "
+                "free up space or enlarge the disk"
             )

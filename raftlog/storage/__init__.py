@@ -37,7 +37,7 @@ from raftlog.storage.log_base import BASE_SLOTS, BaseRecord
 from raftlog.storage.recovery import list_segments
 from raftlog.storage.scan import Scanner
 from raftlog.storage.segment import create_segment, publish_segment
-from raftlog.storage.segmented_log import SEGMENT_BYTES, SegmentedLog
+from raftlog.storage.segmented_log import SEGMENT_BYTES, SegmentedLog, segment_sectors
 
 __all__ = ["SEGMENT_BYTES", "Metadata", "Storage", "open_for_reading", "open_storage"]
 
@@ -152,7 +152,7 @@ def _create(disk: FileSystem, path: str, metadata: Metadata, segment_bytes: int)
         disk.remove(f"{path}/{name}")
     HARD_STATE_SLOTS.create(disk, path, HardState())
     BASE_SLOTS.create(disk, path, BaseRecord())
-    create_segment(disk, path, 1, 1, 1, max(segment_bytes, 4096) // SECTOR_BYTES).close()
+    create_segment(disk, path, 1, 1, 1, segment_sectors(disk, path, max(segment_bytes, 4096))).close()
     publish_segment(disk, path, 1, 1)
     save_metadata(disk, path, metadata)
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import shutil
 import weakref
 from typing import Final, Protocol, TypeAlias
 
@@ -72,6 +73,9 @@ class FileSystem(Protocol):
         """Open an existing file. Raises FileNotFoundError."""
 
     def exists(self, path: str) -> bool: ...
+
+    def free_space(self, path: str) -> int:
+        """The bytes that this user can still write on the disk of a directory."""
 
     def list_directory(self, path: str) -> list[str]:
         """Names in the directory, sorted. Raises FileNotFoundError."""
@@ -219,6 +223,9 @@ class RealFileSystem:
 
     def exists(self, path: str) -> bool:
         return os.path.exists(path)
+
+    def free_space(self, path: str) -> int:
+        return shutil.disk_usage(path).free
 
     def list_directory(self, path: str) -> list[str]:
         return sorted(os.listdir(path))

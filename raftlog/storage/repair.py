@@ -39,7 +39,7 @@ from raftlog.storage.log_base import BaseRecord, open_base
 from raftlog.storage.record import TRUNCATION, Draft, frame
 from raftlog.storage.recovery import load_log
 from raftlog.storage.segment import create_segment, publish_segment
-from raftlog.storage.segmented_log import SEGMENT_BYTES
+from raftlog.storage.segmented_log import SEGMENT_BYTES, segment_sectors
 from raftlog.storage.verify import Finding, RecordSeen, check_directory, check_segment
 
 _COPY_BYTES: Final = 1 << 20
@@ -232,7 +232,9 @@ def _restart(filesystem: FileSystem, directory: str, sequence: int) -> None:
         record = base.value
         base.save(BaseRecord(record.base, sequence))
     first_index = record.base.index + 1
-    create_segment(filesystem, directory, sequence, first_index, sequence, SEGMENT_BYTES // SECTOR_BYTES).close()
+    create_segment(
+        filesystem, directory, sequence, first_index, sequence, segment_sectors(filesystem, directory, SEGMENT_BYTES)
+    ).close()
     publish_segment(filesystem, directory, sequence, first_index)
 
 

@@ -49,11 +49,18 @@ from raftlog.storage.segment import (
 
 SEGMENT_BYTES: Final = 64 << 20
 MIN_SEGMENT_BYTES: Final = 4096
+SMALL_SEGMENT_BYTES: Final = 1 << 20  # a lack of space never makes a segment smaller than this
 NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 # Sectors of each segment that batches leave free, so that a truncation needs no new file on a full disk.
 TRUNCATION_ROOM: Final = 4
 # Indices of sealed segments kept in memory, each at most about 2 MiB.
 CACHED_TABLES: Final = 8
+
+
+def segment_sectors(filesystem: FileSystem, directory: str, segment_bytes: int) -> int:
+    """Return the size for a new segment. It is preallocated, so it takes at most a quarter of the free space."""
+    affordable = max(filesystem.free_space(directory) // 4, SMALL_SEGMENT_BYTES) // 4096 * 4096
+    return min(segment_bytes, affordable) // SECTOR_BYTES
 
 
 class View(NamedTuple):
@@ -72,7 +79,7 @@ class SegmentedLog:
             raise ValueError(f"segment_bytes {segment_bytes} is below {MIN_SEGMENT_BYTES}")
         self._filesystem = filesystem
         self._directory = directory
-        self._segment_sectors = segment_bytes // SECTOR_BYTES
+        self._segment_bytes = segment_bytes
         # See LoadedLog. Only the writing thread changes these. Readers use `_view`.
         self._contents, self._open, self._base, self.torn = load_log(filesystem, directory, writable=writable)
         # Why this log rejects writes, or "". Once set, it is never cleared.
@@ -187,7 +194,7 @@ class SegmentedLog:
         if self._unclean:
             self._clean()
         if self._open.first_index <= self.last_index:
-            self._roll_over(self._segment_sectors)
+            self._roll_over(self._next_sectors())
 
     def compactable_to(self, index: int) -> int:
         """The end of the last sealed segment at or below `index`: only whole segments free disk space."""
@@ -222,7 +229,7 @@ class SegmentedLog:
         """Create the new segment, save the base, publish the segment, and remove the old ones."""
         self._check_writable()
         old = self._open
-        new = self._create(old.sequence + 1, base.index + 1, old.sequence + 1, self._segment_sectors)
+        new = self._create(old.sequence + 1, base.index + 1, old.sequence + 1, self._next_sectors())
         try:
             self._save_base(base, new.sequence)
         except DiskFull:
@@ -330,7 +337,11 @@ class SegmentedLog:
         if self._open.has_room(sectors, batches, term_runs, configurations, spare):
             return self._open
         size = 1 + sectors + footer_sectors(batches, 1 + term_runs, configurations) + 1 + TRUNCATION_ROOM
-        return self._roll_over(max(self._segment_sectors, -(-size // 8) * 8))  # whole pages of 4 KiB
+        return self._roll_over(max(self._next_sectors(), -(-size // 8) * 8))  # whole pages of 4 KiB
+
+    def _next_sectors(self) -> int:
+        with self._errors_of(self._directory, "measured"):
+            return segment_sectors(self._filesystem, self._directory, self._segment_bytes)
 
     def _roll_over(self, sectors: int) -> OpenSegment:
         """Seal the open segment. Its successor is created first, so that DiskFull leaves everything unchanged."""

@@ -59,7 +59,7 @@ class LeaderRequests:
     def draw(self, client: object, arguments: dict[str, Any], done: Done) -> None:
         self._state.draw_keys(msgspec.convert(arguments["draw"], Draw), float(arguments["timeout"]), done)
 
-    def gone(self, client: object) -> None:
+    def client_gone(self, client: object) -> None:
         """Release the locks of a client whose connection has ended."""
         state = self._state
         if state.locks.owners and not state.stopping:  # otherwise it reclaims them from the next node

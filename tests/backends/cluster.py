@@ -41,6 +41,9 @@ class Host:
         self.cluster.entries.append(body)
         return self.catch_up()
 
+    def require_space(self, log, database):
+        """These hosts have room for anything."""
+
     def take_write_lock(self, user, timeout, *, is_schema_lock):
         """Locks nothing, because these tests are about conflicts."""
 

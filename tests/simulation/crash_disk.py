@@ -132,6 +132,9 @@ class CrashDisk:
     def exists(self, path: str) -> bool:
         return path in self.names or path in self.directories
 
+    def free_space(self, path: str) -> int:
+        return 1 << 50
+
     def list_directory(self, path: str) -> list[str]:
         return sorted(name[len(path) + 1 :] for name in self.names if name.startswith(f"{path}/"))
 

@@ -219,6 +219,9 @@ class SimulatedDisk:
     def exists(self, path: str) -> bool:
         return path in self._names or path.rstrip("/") in self._directories
 
+    def free_space(self, path: str) -> int:
+        return self.free_bytes
+
     def list_directory(self, path: str) -> list[str]:
         path = path.rstrip("/")
         if path not in self._directories:

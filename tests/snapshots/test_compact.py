@@ -159,6 +159,16 @@ def test_a_quiet_site_seals_its_only_file_and_removes_it_at_the_age_limit(quiet,
     assert seen == [(0, 1, True), (0, 2, True), (0, 2, True), (3, 1, False), (0, 1, False)]
 
 
+def test_a_log_that_is_larger_than_the_free_space_is_compacted_as_far_as_followers_allow(quiet):
+    follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
+    quiet._state.log_store.seal()
+    assert quiet.look() == 0
+    quiet._free_space = lambda: 1000
+    assert (quiet.look(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
+    follower.match_index = 3
+    assert quiet.look() == 3
+
+
 def test_a_request_waits_for_a_running_follower_but_not_for_one_that_is_down(quiet, tmp_path):
     follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
     requests_of(quiet)["compact_log"]({"index": 2})

@@ -233,7 +233,7 @@ def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp
 
 
 def test_a_backup_that_would_fill_the_disk_is_refused(replicated, tmp_path, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=1234))
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=1234, total=1 << 40))
     with pytest.raises(SnapshotError, match=r"needs about 67,\d{3},\d{3} bytes .* only 1,234 are free"):
         snapshot_of(replicated, tmp_path / "snapshot")
     assert not list(tmp_path.glob("snapshot*"))

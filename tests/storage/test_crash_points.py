@@ -181,7 +181,7 @@ def test_reset_that_publishes_its_segment_before_the_decision_is_durable_is_foun
 
     def reset_to(self, base):
         old = self._open
-        new = self._create(old.sequence + 1, base.index + 1, old.sequence + 1, self._segment_sectors)
+        new = self._create(old.sequence + 1, base.index + 1, old.sequence + 1, self._next_sectors())
         self._publish_segment(new)  # these two lines are exchanged
         self._save_base(base, new.sequence)
         unneeded = [*(segment.path for segment in self._contents.sealed), old.path]

@@ -37,10 +37,10 @@ def test_the_write_locks_of_a_process_end_with_its_last_connection(state):
     requests = LeaderRequests(state)
     for client, key in (("old", ONE), ("old", TWO), ("new", TWO)):
         requests.claim(client, arguments(key), print)
-    requests.gone("unknown")
-    requests.gone("old")
+    requests.client_gone("unknown")
+    requests.client_gone("old")
     assert list(state.write_locks.claims) == [TWO]
-    requests.gone("new")
+    requests.client_gone("new")
     assert not state.write_locks.claims
 
 

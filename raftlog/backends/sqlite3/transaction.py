@@ -10,6 +10,7 @@ Rules: reads before writes, host's write lock, cluster's write lock.
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -46,7 +47,14 @@ from raftlog.state_machine.sqlite.config import guard_shadows
 from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.write_set import FOREIGN_KEYS_OFF, SOLE_WRITER, Addition, WriteSet
+from raftlog.state_machine.transactions.write_set import (
+    FOREIGN_KEYS_OFF,
+    HAS_REPLAYS,
+    HAS_STATEMENTS,
+    SOLE_WRITER,
+    Addition,
+    WriteSet,
+)
 
 # Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
@@ -416,10 +424,21 @@ class Transaction(BaseTransaction):
             self.read_set.add_tables(counted)
             reads = self.read_set.settle(targets_only=self.snapshot_isolation)
             write_set = self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
+            self.growth = self._bytes_beyond_file() if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS) else 0
         write_set.drawn = drawn
         if self._locked_at_once and (held := self.cluster.held) and not held.claim.is_schema_lock:
             write_set.flags |= SOLE_WRITER
         return write_set
+
+    def _bytes_beyond_file(self) -> int:
+        """Return by how much the file would grow if the open transaction were committed and checkpointed."""
+        size = self.database.pragma("page_count") * self.database.pragma("page_size")
+        return size - os.path.getsize(self.file.path) if self.file.path else 0
+
+    def _require_space(self, log: int, database: int) -> None:
+        if not self.log.holds_write_lock:
+            self.write_lock.release()
+            self.lock.outside(self.log.require_space, log, database)
 
     def _dry_run(self, write_set: WriteSet) -> None:
         if self.authorizer.modules and isinstance(self.log, NodeLog):

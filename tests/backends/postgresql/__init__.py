@@ -194,6 +194,9 @@ class Host(Running):
                 self.cluster.ranges.appended([bytes([kinds.SCHEMA])], index)
             return self.catch_up()
 
+    def require_space(self, log, database):
+        """These hosts have room for anything."""
+
     def lock_owner(self) -> LockOwner:
         """Each host has locks of its own, as if the leader kept losing them. These tests are about conflicts."""
         return LockOwner(lambda: (self._locks, b"host"), self.timeout)
