@@ -18,7 +18,7 @@ class RaftlogConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from raftlog import checks, program  # noqa: F401  (the import registers the checks)
+        from raftlog import checks, package_checks, program  # noqa: F401  (the import registers the checks)
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
         from raftlog.client import in_flight, propose

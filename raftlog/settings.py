@@ -15,12 +15,21 @@ from typing import Any
 
 from django.conf import LazySettings, global_settings
 from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
+from django.db import connections
 from django.db.utils import load_backend
 
 from raftlog.aliases import same_database
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
+# Backends that derive from whichever one a setting names. Their packages require their own ENGINE, so it stays.
+_BASE_SETTINGS = {
+    "psqlextra.backend": "POSTGRES_EXTRA_DB_BACKEND_BASE",
+    "django_tenants.postgresql_backend": "ORIGINAL_BACKEND",
+    "tenant_schemas.postgresql_backend": "ORIGINAL_BACKEND",
+    "django_pgschemas.postgresql": "PGSCHEMAS_ORIGINAL_BACKEND",
+    "timescale.db.backends.postgresql": "TIMESCALE_DB_BACKEND_BASE",
+}
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
 
 
@@ -43,13 +52,18 @@ def _wrap(name: str) -> dict[str, Any]:
     databases = found.get("DATABASES", {})
     if alias not in databases:
         raise ImproperlyConfigured(f"{name} has no DATABASES[{alias!r}]. Set RAFTLOG_DATABASE to one of its aliases.")
-    found["RAFTLOG_WRAPPED_ENGINE"] = engine = databases[alias].get("ENGINE", "")
-    found["DATABASES"] = {
-        name: {**each, "ENGINE": _replicated(engine)}
-        if name == alias or (each.get("ENGINE") == engine and same_database(each, databases[alias]))
-        else each
-        for name, each in databases.items()
-    }
+    engine = databases[alias].get("ENGINE", "")
+    if base_setting := _BASE_SETTINGS.get(engine):
+        found["RAFTLOG_WRAPPED_ENGINE"] = base = found.get(base_setting, "django.db.backends.postgresql")
+        found[base_setting] = _replicated(base)
+    else:
+        found["RAFTLOG_WRAPPED_ENGINE"] = engine
+        found["DATABASES"] = {
+            name: {**each, "ENGINE": _replicated(engine)}
+            if name == alias or (each.get("ENGINE") == engine and same_database(each, databases[alias]))
+            else each
+            for name, each in databases.items()
+        }
     storages = found.get("STORAGES", global_settings.STORAGES)
     if found.get("MEDIA_ROOT") and storages.get("default", {}).get("BACKEND") == _LOCAL_STORAGE:
         replicated = {**storages["default"], "BACKEND": "raftlog.files.ReplicatedStorage"}
@@ -63,7 +77,14 @@ def _change_replaced_settings(name: str, found: dict[str, Any], alias: str) -> N
     settings = sys.modules["django.conf"].settings
     if type(settings) is LazySettings:
         return
-    for key in ("INSTALLED_APPS", "MIDDLEWARE", "DATABASES", "STORAGES", "RAFTLOG_WRAPPED_ENGINE"):
+    for key in (
+        "INSTALLED_APPS",
+        "MIDDLEWARE",
+        "DATABASES",
+        "STORAGES",
+        "RAFTLOG_WRAPPED_ENGINE",
+        *_BASE_SETTINGS.values(),
+    ):
         if key in found and hasattr(settings, "set"):
             settings.set(key, found[key], merge=False)
     if (engine := settings.DATABASES[alias]["ENGINE"]) != (wanted := found["DATABASES"][alias]["ENGINE"]):
@@ -83,6 +104,9 @@ def _replicated(engine: str) -> str:
         if _POSTGIS not in sys.modules:
             raise
         return f"{ENGINES[_POSTGIS]}.wrapped"
+    finally:  # the backend may have read DATABASES through this object, which would keep the old ENGINE
+        vars(connections).pop("settings", None)
+        connections._settings = None  # type: ignore[attr-defined]
     packages = [base.__module__.removesuffix(".base") for base in wrapper.__mro__]
     if set(packages) & set(ENGINES.values()):
         return engine

@@ -11,14 +11,11 @@ Rule: fresh reads.
 from __future__ import annotations
 
 import math
-from typing import Final
 
 from raftlog.client.in_flight import newest_request_at
 from raftlog.client.propose import limits
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import clock, staleness
-
-MAX_AGE: Final = 1.0  # seconds by which a read may be behind, unless it is the first of a unit of work
 
 
 class Freshness:
@@ -53,11 +50,16 @@ class Freshness:
         allowed = staleness.allowed(limits().max_staleness)
         if not allowed and self._is_new_work:
             return False
-        return allowed == math.inf or clock.monotonic() - self._as_of < (allowed or MAX_AGE) / 2
+        return allowed == math.inf or clock.monotonic() - self._as_of < (allowed or _max_age()) / 2
 
     def wait(self, log: TransactionLog) -> None:
         """Block until this host's database is recent enough for the next statement. Raises ReadNotConfirmed."""
         if allowed := staleness.allowed(limits().max_staleness):
             self._as_of = log.confirm_reads(allowed, is_chosen=True)
         else:
-            self.confirmed(log.confirm_reads(0.0 if self._is_new_work else MAX_AGE))
+            self.confirmed(log.confirm_reads(0.0 if self._is_new_work else _max_age()))
+
+
+def _max_age() -> float:
+    """Return the seconds by which a read may be behind, unless it is the first of a unit of work."""
+    return limits().max_later_query_staleness

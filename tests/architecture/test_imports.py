@@ -22,7 +22,7 @@ LAYERS: list[set[str]] = [
     {"models"},
     {"node"},
     {"backup"},
-    {"backends", "checks"},
+    {"backends", "checks", "package_checks"},
     {"cluster"},
     {"snapshots", "fingerprints"},
     {"client"},

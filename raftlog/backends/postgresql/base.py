@@ -12,9 +12,7 @@ import psycopg
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.postgresql import base as stock
-from django.db.backends.postgresql.psycopg_any import register_tzloader
 from psycopg import IsolationLevel
-from psycopg.pq import Format
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.derived import combined
@@ -74,6 +72,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
         with psycopg.Cursor(connection) as cursor:
             schema, database, connection.has_pooler = start_session(cursor)
+        connection.server_cursor_factory = guarded.NamedServerBindingCursor
         connection.interceptor = StatementInterceptor(
             connection,
             log_for(self.alias),
@@ -93,14 +92,11 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 "psycopg.IsolationLevel values."
             ) from None
 
-    def create_cursor(self, name: str | None = None) -> Any:
-        if name is None or not self._is_replicated:
-            return super().create_cursor(name)
-        factory: Any = guarded.NamedServerBindingCursor if self._binds_on_server else guarded.ServerSideCursor
-        cursor = factory(self.connection, name=name, scrollable=False, withhold=self.connection.autocommit)
-        if self.timezone != self.connection.adapters.get_loader(stock.TIMESTAMPTZ_OID, Format.TEXT).timezone:
-            register_tzloader(self.timezone, cursor)
-        return cursor
+    def _prepare_cursor(self, cursor: Any) -> Any:
+        """Django creates a named cursor from a class of its own, whichever backend's create_cursor() was called."""
+        if self._is_replicated and isinstance(cursor, psycopg.Cursor | psycopg.ServerCursor):
+            cursor.__class__ = guarded.guarded_class(type(cursor))
+        return super()._prepare_cursor(cursor)  # type: ignore[misc]
 
     @property
     def _binds_on_server(self) -> bool:

@@ -74,12 +74,13 @@ class ServerBindingCursor(GuardedCursor, stock.ServerBindingCursor):
     """The cursor for OPTIONS["server_side_binding"], which sends parameters separately."""
 
 
-class ServerSideCursor(GuardedCursor, stock.ServerSideCursor):
-    """A named cursor, as for iterator()."""
-
-
 class NamedServerBindingCursor(GuardedCursor, psycopg.ServerCursor):
     """A named cursor under OPTIONS["server_side_binding"]."""
+
+
+def guarded_class(own: type) -> Any:
+    """Return the cursor class `own`, extended so that its statements go through StatementInterceptor."""
+    return own if issubclass(own, GuardedCursor) else guarded_cursor(own, _guard_for)
 
 
 def _guard_for(own: type) -> type:
@@ -101,7 +102,7 @@ class Connection(psycopg.Connection):
     @cursor_factory.setter
     def cursor_factory(self, own: type) -> None:
         """A backend that derives from raftlog's may choose a cursor class of its own."""
-        self._cursor_factory = own if issubclass(own, GuardedCursor) else guarded_cursor(own, _guard_for)
+        self._cursor_factory = guarded_class(own)
 
     @property
     def autocommit(self) -> bool:

@@ -29,7 +29,7 @@ def _loop_reads_unconfirmed() -> list[Patch]:
     configure_django()
     from raftlog.backends import freshness
 
-    return [(freshness, "MAX_AGE", 3600.0)]
+    return [(freshness, "_max_age", lambda: 3600.0)]
 
 
 @mutation("grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql")
