@@ -13,7 +13,17 @@ import pytest
 from tests import services
 
 SECOND_TIER = {"postgresql", "processes", "seeds", "system"}
-STAGES = ("benchmarks", "browser", "deployment", "planted-bugs", "scenarios", "suites", "torture", "versions")
+STAGES = (
+    "benchmarks",
+    "browser",
+    "deployment",
+    "endurance",
+    "planted-bugs",
+    "scenarios",
+    "suites",
+    "torture",
+    "versions",
+)
 
 
 def pytest_addoption(parser):
