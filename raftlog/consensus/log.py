@@ -29,7 +29,7 @@ kind_of: Final = itemgetter(0)  # of a payload, at the speed of C
 _PIECE: Final = 2048  # entries whose sizes are added up at once
 # The most runs in the window. Each takes some 250 bytes, so that small entries with many log times would take several
 # times the memory of their payloads.
-MAX_WINDOW_RUNS: Final = 65_536
+MAX_WINDOW_RUNS: Final = 8_192
 _KEPT_OF_WINDOW: Final = 0.75  # eviction shrinks the window to this fraction, so that it happens rarely
 
 

@@ -78,9 +78,8 @@ class History:
         with self._lock:
             self._links += links
             self.last_index = last_index
-            surplus = len(self._links) - 2 * REMEMBERED
-            if surplus > 0:
-                del self._links[: surplus + REMEMBERED]
+            if len(self._links) > REMEMBERED + REMEMBERED // 8:
+                del self._links[:-REMEMBERED]
                 self.first_index = self._links[0].index
 
     def value_at(self, index: int) -> bytes | None:
