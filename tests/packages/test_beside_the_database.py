@@ -165,7 +165,7 @@ def test_dbbackup_is_stopped_and_the_remedy_restores_every_table(project, tmp_pa
     host.shell(run("CREATE TABLE extra AS SELECT 'before' AS name"))
     host.manage("raft", "backup", "--storage", "dbbackup")
     host.shell(run("UPDATE extra SET name = 'after'"))
-    host.manage("raft", "restore", "--storage", "dbbackup", "--replace", "--noinput")
+    host.manage("raft", "restore", "--storage", "dbbackup", "--replace", "--noinput", "--move-aside", "1")
     assert host.shell(run("SELECT name FROM extra")).endswith("[('before',)]")
 
 
