@@ -21,7 +21,6 @@ __all__ = [
     "IdempotencyKeyReused",
     "InsideTransaction",
     "InvalidArguments",
-    "LocksLost",
     "NoLeader",
     "NodeUnavailable",
     "NotMigrated",
@@ -60,7 +59,6 @@ if TYPE_CHECKING:
     from raftlog.client.command import command
     from raftlog.client.exceptions import (
         DatabaseLocked,
-        LocksLost,
         NotReplicable,
         ReadNotConfirmed,
         TooStale,
@@ -117,7 +115,6 @@ _EXPORTS = {
         "TransactionOutcomeUnknown",
         "UniqueConflict",
         "DatabaseLocked",
-        "LocksLost",
         "WriteLockLost",
     ),
     "client.follow": ("follow_changes",),

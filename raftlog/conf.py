@@ -35,6 +35,17 @@ MIB = 1 << 20
 # Unix socket paths are limited to 107 bytes on Linux, and fewer elsewhere.
 MAX_SOCKET_PATH_BYTES = 100
 MIN_SECRET_BYTES = 16
+# Seconds. It is longer than on SQLite, because a new leader also moves all transactions to its own server.
+POSTGRESQL_ELECTION_TIMEOUT = 1.5
+_POSTGRESQL_ENGINES = ("raftlog.backends.postgresql", "raftlog.backends.postgis")
+# Backends that derive from whichever one a setting names. Their packages require their own ENGINE, so it stays.
+ENGINE_BASE_SETTINGS = {
+    "psqlextra.backend": "POSTGRES_EXTRA_DB_BACKEND_BASE",
+    "django_tenants.postgresql_backend": "ORIGINAL_BACKEND",
+    "tenant_schemas.postgresql_backend": "ORIGINAL_BACKEND",
+    "django_pgschemas.postgresql": "PGSCHEMAS_ORIGINAL_BACKEND",
+    "timescale.db.backends.postgresql": "TIMESCALE_DB_BACKEND_BASE",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +101,10 @@ class Settings:
     database: str = _option("default")
     # PostgreSQL behind a pooler: the libpq parameters with which the node reaches the server itself.
     direct_connection: str = _option("", is_secret=True)
-    # A follower that hears nothing from a leader for a random time in [t, 2t) starts an election.
+    # PostgreSQL: the libpq parameters with which other hosts reach this host's server, if the node cannot derive them.
+    published_connection: str = _option("", is_secret=True)
+    # A follower that hears nothing from a leader for a random time in [t, 2t) starts an election. The default on
+    # PostgreSQL is POSTGRESQL_ELECTION_TIMEOUT.
     election_timeout: float = _option(0.5, 0.05, 600, "seconds")
     # Time between two heartbeats; at most a third of election_timeout (default: a fifth, at most 0.1).
     heartbeat_interval: float = _option(0.1, 0.005, 200, "seconds")
@@ -215,6 +229,16 @@ def query_caches() -> list[str]:
     return sorted({app.partition(".")[0] for app in installed} & {"cachalot", "cacheops"})
 
 
+def _is_postgresql(alias: str) -> bool:
+    """Return whether `alias` uses one of raftlog's PostgreSQL engines, without importing it."""
+    if not django_settings.configured:
+        return False
+    engine = django_settings.DATABASES.get(alias, {}).get("ENGINE", "")
+    if base_setting := ENGINE_BASE_SETTINGS.get(engine):
+        engine = getattr(django_settings, base_setting, "")
+    return engine.removesuffix(".wrapped") in _POSTGRESQL_ENGINES
+
+
 def absorb_environment() -> dict[str, Any]:
     """Copy the environment's settings into RAFTLOG and return it. Tests can then override any key."""
     django_settings.RAFTLOG = merged = {**getattr(django_settings, "RAFTLOG", {}), **environment.read(_TYPES)[0]}
@@ -264,6 +288,8 @@ class _Reader:
             "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
             "snapshot_hooks": self._snapshot_hooks(),
         }
+        if "ELECTION_TIMEOUT" not in self.raw and _is_postgresql(str(values["database"])):
+            values["election_timeout"] = POSTGRESQL_ELECTION_TIMEOUT
         if "HEARTBEAT_INTERVAL" not in self.raw:
             values["heartbeat_interval"] = min(0.1, values["election_timeout"] / 5)
         if "MAX_LATER_QUERY_STALENESS" not in self.raw and query_caches():

@@ -93,7 +93,8 @@ class OutcomeUnknown(ProposalError):
 
     def __init__(self, message: str, proposal_id: str) -> None:
         self.proposal_id = proposal_id
-        super().__init__(f"{message} (proposal {proposal_id}). Call raftlog.outcome() to find out whether it committed")
+        advice = f" (proposal {proposal_id}). Call raftlog.outcome() to find out whether it committed"
+        super().__init__(message + advice if proposal_id else message)
 
 
 class SessionExpired(ProposalError):

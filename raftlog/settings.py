@@ -20,16 +20,9 @@ from django.db.utils import load_backend
 
 from raftlog.aliases import same_database
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
+from raftlog.conf import ENGINE_BASE_SETTINGS
 
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
-# Backends that derive from whichever one a setting names. Their packages require their own ENGINE, so it stays.
-_BASE_SETTINGS = {
-    "psqlextra.backend": "POSTGRES_EXTRA_DB_BACKEND_BASE",
-    "django_tenants.postgresql_backend": "ORIGINAL_BACKEND",
-    "tenant_schemas.postgresql_backend": "ORIGINAL_BACKEND",
-    "django_pgschemas.postgresql": "PGSCHEMAS_ORIGINAL_BACKEND",
-    "timescale.db.backends.postgresql": "TIMESCALE_DB_BACKEND_BASE",
-}
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
 
 
@@ -53,7 +46,7 @@ def _wrap(name: str) -> dict[str, Any]:
     if alias not in databases:
         raise ImproperlyConfigured(f"{name} has no DATABASES[{alias!r}]. Set RAFTLOG_DATABASE to one of its aliases.")
     engine = databases[alias].get("ENGINE", "")
-    if base_setting := _BASE_SETTINGS.get(engine):
+    if base_setting := ENGINE_BASE_SETTINGS.get(engine):
         found["RAFTLOG_WRAPPED_ENGINE"] = base = found.get(base_setting, "django.db.backends.postgresql")
         found[base_setting] = _replicated(base)
     else:
@@ -83,7 +76,7 @@ def _change_replaced_settings(name: str, found: dict[str, Any], alias: str) -> N
         "DATABASES",
         "STORAGES",
         "RAFTLOG_WRAPPED_ENGINE",
-        *_BASE_SETTINGS.values(),
+        *ENGINE_BASE_SETTINGS.values(),
     ):
         if key in found and hasattr(settings, "set"):
             settings.set(key, found[key], merge=False)

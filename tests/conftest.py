@@ -17,7 +17,6 @@ pytest_plugins = ["tests.tiers"]
 LONGEST = (
     "tests/backup/test_killed.py",
     "tests/browser/test_room.py",
-    "tests/client/test_lock_owner.py",
     "tests/processes/test_disaster.py",
     "tests/processes/test_failures.py",
     "tests/processes/test_files.py",

@@ -21,6 +21,32 @@ def test_without_settings_one_node_is_a_cluster_by_itself(tmp_path):
     assert settings.database == "default"
 
 
+@pytest.mark.parametrize(
+    ("engine", "default"),
+    [
+        ("raftlog.backends.sqlite3", 0.5),
+        ("django.db.backends.postgresql", 0.5),
+        ("raftlog.backends.postgresql", 1.5),
+        ("raftlog.backends.postgis", 1.5),
+        ("raftlog.backends.postgresql.wrapped", 1.5),
+        ("django_tenants.postgresql_backend", 1.5),
+    ],
+)
+def test_the_default_election_timeout_depends_on_the_replicated_engine(engine, default, settings, monkeypatch):
+    settings.ORIGINAL_BACKEND = "raftlog.backends.postgresql"
+    monkeypatch.setitem(settings.DATABASES, "shop", {"ENGINE": engine})
+    assert conf.load_settings({"DATABASE": "shop"}).election_timeout == default
+    assert conf.load_settings({"DATABASE": "shop", "ELECTION_TIMEOUT": 0.5}).election_timeout == 0.5
+    assert conf.load_settings({}).election_timeout == 0.5
+
+
+def test_the_published_connection_is_optional_and_is_not_shown():
+    assert conf.load_settings({}).published_connection == ""
+    settings = conf.load_settings({"PUBLISHED_CONNECTION": "host=db-a"})
+    assert settings.published_connection == "host=db-a"
+    assert "db-a" not in repr(settings)
+
+
 def test_a_member_takes_its_address_and_bind_from_the_members():
     settings = conf.load_settings({"NODE_ID": "c", "MEMBERS": MEMBERS})
     assert settings.address == "ws://[::1]:8000"

@@ -1,9 +1,12 @@
 """wait_until(): how a test waits for another thread or process, without a sleep that decides its result."""
 
+from collections.abc import Callable
+from typing import Any
+
 from raftlog.runtime import clock
 
 
-def wait_until(condition, what="", timeout=120.0):
+def wait_until(condition: Callable[[], Any], what: str = "", timeout: float = 120.0) -> Any:
     """Call `condition` until its value is true, and return that. `what` says in a failure what did not come to pass."""
     began = clock.monotonic()
     while not (found := condition()):

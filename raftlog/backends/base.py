@@ -106,7 +106,8 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         try:
             yield port
         finally:
-            port.leave()
+            with self.wrap_database_errors:
+                port.leave()
 
     def apply_port(self) -> Any:
         return self.open_apply_port()

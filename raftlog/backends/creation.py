@@ -22,7 +22,7 @@ from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_prop
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import absorb_environment
 
-_OF_THE_REAL_CLUSTER = ("MEMBERS", "DIRECT_CONNECTION")
+_OF_THE_REAL_CLUSTER = ("MEMBERS", "DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
 # Alias of a test database -> the cleanup that ends its isolation.
 _isolated: dict[str, ExitStack] = {}
 

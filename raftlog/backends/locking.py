@@ -6,7 +6,7 @@ does a retry, unless row locks can prevent its conflict (client/contention.py).
 
 The lock stands for SQLite's own, and is taken at the same moments. The exception is the transaction that conflicted,
 whose retry takes it before it reads. A schema change holds it across any number of transactions. This is called the
-schema lock. PostgreSQL uses the leader's lock table instead (postgresql/locking.py).
+schema lock. PostgreSQL uses the locks of the primary's server instead.
 """
 
 from __future__ import annotations

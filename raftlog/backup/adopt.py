@@ -163,11 +163,12 @@ def _drop_own_tables(alias: str) -> None:
         with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as file:
             file.executescript(f"BEGIN IMMEDIATE; {drops}; COMMIT")
     else:
+        from raftlog.backends.postgresql.gate import Gate
         from raftlog.backends.postgresql.rewriting import restore_definitions
-        from raftlog.backends.postgresql.sequence_functions import REST_ALL
         from raftlog.snapshots.postgresql import connected
 
-        with connection.wrap_database_errors, connected(alias) as raw, raw.transaction():
-            raw.execute(REST_ALL)
-            restore_definitions(raw.cursor())
-            raw.execute(f"DROP SCHEMA IF EXISTS raftlog CASCADE; {drops}".encode())  # the triggers go with the schema
+        with connection.wrap_database_errors, connected(alias) as raw:
+            Gate(raw).close()
+            with raw.transaction():
+                restore_definitions(raw.cursor())
+                raw.execute(f"DROP SCHEMA IF EXISTS raftlog CASCADE; {drops}".encode())  # the triggers go with it

@@ -55,10 +55,6 @@ class WriteLockLost(TransactionConflict):
     """The transaction's process was stopped or its host was cut off, so it lost its lock. It was rolled back."""
 
 
-class LocksLost(exceptions.RaftlogError, OperationalError):
-    """PostgreSQL: the connection's host was cut off from the leader for some seconds, so its locks have ended."""
-
-
 class TransactionTooLarge(exceptions.PayloadTooLarge, OperationalError):
     """The transaction exceeds `RAFTLOG["MAX_TRANSACTION_BYTES"]` or the free disk space, and was rolled back."""
 

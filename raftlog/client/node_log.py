@@ -14,19 +14,18 @@ from raftlog.client.exceptions import (
     TransactionOutcomeUnknown,
     TransactionTooLarge,
 )
-from raftlog.client.lock_owner import LockOwner, LockService
-from raftlog.client.read_rounds import confirm
+from raftlog.client.read_rounds import confirm, current_rounds
 from raftlog.client.session import ClientSession
-from raftlog.client.transaction_log import Applier, InlineLog, TransactionLog
+from raftlog.client.transaction_log import InlineLog, TransactionLog
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import FRAGMENT, RESERVE, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome, RequiredSpace, RowName
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
-from raftlog.state_machine.transactions.write_set import SETS_SEQUENCES, Reserve, WriteSet, reservation
+from raftlog.state_machine.transactions.write_set import WriteSet
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 MAX_DRAWING = 8  # concurrent requests for keys per process; further threads wait here
@@ -39,7 +38,8 @@ class NodeLog:
 
     def __init__(self) -> None:
         # Seconds that a commit waits for its apply result.
-        self.timeout = load_settings().proposal_timeout
+        self.timeout = (settings := load_settings()).proposal_timeout
+        self.node_id = settings.node_id
         self._write_locks = ClusterWriteLocks()
         self._start_over()
         forks.in_child(self._start_over)
@@ -47,10 +47,10 @@ class NodeLog:
     def _start_over(self) -> None:
         self._drawing = threading.BoundedSemaphore(MAX_DRAWING)
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
+    def commit(self, write_set: WriteSet, body: bytes, applier: object, lock: HeldWriteLock | None) -> ApplyResult:
         if write_set.is_fragment:
             return self._send_fragment(body)
-        kind = SCHEMA if write_set.is_schema or write_set.flags & SETS_SEQUENCES else TRANSACTION
+        kind = SCHEMA if write_set.is_schema else TRANSACTION
         apply_result = self._propose(kind, body, lock)
         if lock is not None:
             lock.applied()
@@ -88,9 +88,6 @@ class NodeLog:
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         return self._write_locks.lock_rows(user, rows, min(timeout, self.timeout))
 
-    def lock_owner(self) -> LockOwner:
-        return LockOwner(_lock_service, self.timeout)
-
     @forks.using_node
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         reason = f"no leader has answered after {self.timeout:g} s"
@@ -100,15 +97,11 @@ class NodeLog:
         except RaftlogError as error:
             keys, reason = None, str(error)
         if keys is None:
-            raise _no_keys(draw.table, reason)
+            text = f"nothing was done: there are no primary keys for {draw.table}: {reason}. Try again"
+            failure = TransactionNotProposed(text)
+            effects.note_failure(failure)
+            raise failure
         return keys
-
-    def reserve(self, reserve: Reserve) -> ApplyResult:
-        try:
-            return self._propose(RESERVE, reservation(reserve))
-        except TransactionOutcomeUnknown as error:
-            # At most the reservation's outcome is unknown. The transaction itself was not proposed.
-            raise _no_keys(reserve.sequence, f"no answer after {self.timeout:g} s") from error
 
     @forks.using_node
     def make_database(self, path: str) -> None:
@@ -126,7 +119,15 @@ class NodeLog:
             ) from error
 
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return confirm(max_age, self.timeout, is_chosen=is_chosen)
+        return confirm(max_age, self.timeout, is_chosen=is_chosen).as_of
+
+    def read_index(self) -> int:
+        return confirm(0.0, self.timeout, is_chosen=False).up_to
+
+    @forks.using_node
+    def wake_node(self) -> None:
+        if (rounds := current_rounds()).is_alone():
+            rounds.wait(self.timeout)
 
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
         """Propose an entry and wait for it. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
@@ -143,17 +144,6 @@ class NodeLog:
             refusal = TransactionNotProposed(f"nothing was done: {error}")
             effects.note_failure(refusal)
             raise refusal from error
-
-
-def _lock_service() -> tuple[LockService, bytes]:
-    session = propose.lasting_session()
-    return getattr(session.proposer, "of_this_thread", session.proposer), session.session_id
-
-
-def _no_keys(table: str, reason: str) -> TransactionNotProposed:
-    failure = TransactionNotProposed(f"nothing was done: there are no primary keys for {table}: {reason}. Try again")
-    effects.note_failure(failure)
-    return failure
 
 
 def apply_result_of(outcome: Outcome) -> ApplyResult:

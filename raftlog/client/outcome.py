@@ -9,7 +9,7 @@ import asyncio
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
-from django.db import connections
+from django.db import InterfaceError, OperationalError, connections
 
 from raftlog.client import propose
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionOutcomeUnknown, conflict
@@ -17,7 +17,7 @@ from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.consensus.entries import proposal_key
-from raftlog.exceptions import InsideTransaction, OutcomeUnknown, SessionExpired
+from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
 from raftlog.runtime import clock, forks, staleness
 from raftlog.runtime.ports import FAILED, NOT_PROPOSED, Outcome
 from raftlog.state_machine.commands import codec
@@ -61,6 +61,13 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
                 raise
+        except (OperationalError, InterfaceError) as error:
+            if isinstance(error, RaftlogError):
+                raise
+            if not (connection := connections[propose.limits().alias]).in_atomic_block:
+                connection.close()
+            if clock.monotonic() >= deadline:
+                raise OutcomeUnknown(f"this host's database cannot be read: {error}", proposal_id) from error
         clock.sleep(POLL_INTERVAL)
 
 

@@ -48,7 +48,7 @@ class ReadRounds:
     def __init__(self, proposer: Proposer) -> None:
         self.proposer = proposer
         # Whether no other host can have committed anything. Only a HostProposer can tell.
-        self._is_alone = getattr(proposer, "is_alone", bool)
+        self.is_alone = getattr(proposer, "is_alone", bool)
         # The newest answer, if any, for recent(). _end() changes it with the lock held.
         self.newest: Confirmed | None = None
         # Protects the fields below. The proposer is called without it.
@@ -85,7 +85,7 @@ class ReadRounds:
 
         Past half that age, it is refreshed in the background, so that a steady stream of reads never waits.
         """
-        if self._is_alone():
+        if self.is_alone():
             return Confirmed(0, clock.monotonic())
         newest = self.newest
         if newest is None or (age := clock.monotonic() - newest.as_of) >= max_age:
@@ -192,7 +192,7 @@ def current_rounds() -> ReadRounds:
 
 
 @forks.using_node
-def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> float:
+def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> Confirmed:
     """See TransactionLog.confirm_reads(). Waits for `timeout` seconds, and longer while a long entry is applied."""
     rounds = None
     try:
@@ -200,14 +200,14 @@ def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> float:
         while True:
             asked_at = clock.monotonic()
             try:
-                return rounds.confirm(max_age, timeout).as_of
+                return rounds.confirm(max_age, timeout)
             except ReadNotConfirmed:
                 has_waited = clock.monotonic() - asked_at >= timeout / 2
                 if is_chosen or not has_waited or not rounds.proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
                     raise
     except ReadNotConfirmed as error:
         if isinstance(error.__cause__, propose.NodeOffLimits):
-            return clock.monotonic()  # a test module that reads at import gets the local rows
+            return Confirmed(0, clock.monotonic())  # a test module that reads at import gets the local rows
         effects.note_failure(error)
         if is_chosen and rounds is not None:
             raise rounds.too_stale(max_age, error) from error

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from contextlib import nullcontext
-from typing import Protocol
+from typing import Any, Protocol
 
-from raftlog.client.inline_locks import InlineLocks
-from raftlog.client.lock_owner import LockOwner
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.runtime.ports import Draw, DrawnKeys, RowName
 from raftlog.state_machine.transactions.certify import ApplyResult
-from raftlog.state_machine.transactions.write_set import Reserve, WriteSet
+from raftlog.state_machine.transactions.write_set import WriteSet
 
 
 class Applier(Protocol):
@@ -31,11 +28,12 @@ class TransactionLog(Protocol):
     holds_write_lock: bool
     # Seconds to wait for the node, a leader or a commit.
     timeout: float
+    node_id: str  # this host's
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
+    def commit(self, write_set: WriteSet, body: bytes, applier: Any, lock: HeldWriteLock | None) -> ApplyResult:
         """Propose an entry and return its apply result once this host's database has applied it.
 
-        `applier` belongs to the calling connection. Only a log that applies inline uses it. The entry ends `lock`,
+        `applier` is the calling connection's. Only a log that applies inline uses it. The entry ends `lock`,
         unless that is a schema lock.
 
         Raises TransactionOutcomeUnknown, TransactionNotProposed, or WriteLockHeld if another transaction has the lock.
@@ -61,14 +59,8 @@ class TransactionLog(Protocol):
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         """Like take_write_lock(), for Claim.rows. Returns None if they cannot be locked in time (rule: row locks)."""
 
-    def lock_owner(self) -> LockOwner:
-        """Return a new owner of locks in the leader's table, for one connection (rule: lock table)."""
-
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
-
-    def reserve(self, reserve: Reserve) -> ApplyResult:
-        """Reserve values of a sequence through the log. No lock holds that back. Raises TransactionNotProposed."""
 
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
@@ -81,6 +73,12 @@ class TransactionLog(Protocol):
         Raises ReadNotConfirmed, or TooStale if the application chose `max_age` (rule: fresh reads).
         """
 
+    def read_index(self) -> int:
+        """Like confirm_reads(0.0), but return an index that covers all earlier commits, or 0 without other hosts."""
+
+    def wake_node(self) -> None:
+        """Without other hosts, wait until the node runs, if need be in this process. Raises ReadNotConfirmed."""
+
 
 class InlineLog:
     """For test databases: applies each entry immediately, on the connection that created it and under its write lock.
@@ -91,15 +89,14 @@ class InlineLog:
 
     holds_write_lock = True
     timeout = 0.0
+    node_id = ""
 
     def __init__(self) -> None:
         self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
-        self._locks = InlineLocks()
 
     def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
         index = applier.applied_index + 1
-        with nullcontext() if write_set.locking is None else self._locks.applying(write_set.locking, index):
-            apply_result = applier.apply_alone(index, body)
+        apply_result = applier.apply_alone(index, body)
         for observer in self.observers:
             observer(index, body, apply_result)
         return apply_result
@@ -113,17 +110,17 @@ class InlineLog:
     def lock_rows(self, user: object, rows: object, timeout: float) -> None:
         """Likewise."""
 
-    def lock_owner(self) -> LockOwner:
-        return LockOwner(lambda: (self._locks, b"inline"), math.inf)
-
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
-
-    def reserve(self, reserve: Reserve) -> ApplyResult:
-        raise NotImplementedError("an inline log reserves no keys: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:
         raise NotImplementedError("an inline log creates no database file: this call is a bug in raftlog")
 
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         return math.inf  # there is no other host
+
+    def read_index(self) -> int:
+        return 0
+
+    def wake_node(self) -> None:
+        """There is no node."""

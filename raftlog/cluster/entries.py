@@ -22,16 +22,17 @@ from raftlog.state_machine.commands import codec
 from raftlog.state_machine.files.change import decode_change
 from raftlog.state_machine.metadata.sessions import program_of
 from raftlog.state_machine.transactions.write_set import (
+    Abort,
     Addition,
     Checksum,
     Deletes,
     Fragment,
     Inserts,
     Notifications,
+    Primary,
     Replay,
-    Reserve,
+    SequencePositions,
     SequenceSet,
-    SequenceState,
     Statement,
     Statistics,
     Step,
@@ -164,10 +165,12 @@ def _other_changes(step: Step, arguments: bool) -> Iterator[dict[str, Any]]:
 def _bookkeeping(step: Step) -> Iterator[dict[str, Any]]:
     if isinstance(step, SequenceSet):
         yield {"operation": "counter", "table": step.table, "value": step.value}
-    elif isinstance(step, SequenceState) or (isinstance(step, Reserve) and step.sets):
-        yield {"operation": "counter", "table": step.sequence, "value": step.position and step.position.last}
-    elif isinstance(step, Reserve):
-        yield {"operation": "reserve", "table": step.sequence, "count": step.count}
+    elif isinstance(step, SequencePositions):
+        yield from [{"operation": "counter", "table": name, "value": last} for name, last, _ in step.positions]
+    elif isinstance(step, Primary):
+        yield {"operation": "primary", "node_id": step.node_id}
+    elif isinstance(step, Abort):
+        yield {"operation": "abort", "gid": step.gid}
     elif isinstance(step, Notifications):
         for channel, count in Counter(channel for channel, _ in step.sent).items():
             yield {"operation": "notify", "channel": channel, "count": count}
@@ -244,9 +247,10 @@ def _change_line(change: dict[str, Any]) -> str:
         return f"{what} ({change['bytes']} bytes of stream {change['stream'][:8]})"
     if operation == "counter":
         return f"counter of {change['table']} = {change['value']}"
-    if operation in ("reserve", "notify"):
-        what = f"keys of {change['table']}" if operation == "reserve" else f"notifications on {change['channel']}"
-        return f"{change['count']} {what}"
+    if operation in ("primary", "abort"):
+        return f"{operation} {change.get('node_id') or change['gid']}"
+    if operation == "notify":
+        return f"{change['count']} notifications on {change['channel']}"
     if operation == "add" and change["values"]:
         where = "".join(f" where {text} {shorten(values)}" for text, values in change["key"].items())
         return f"add {change['table']} {_pairs(change['values'])}{where}"

@@ -66,17 +66,17 @@ def try_peers(settings: Settings, addresses: Mapping[str, str], timeout: float) 
             return reason_of(str(error)) or type(error).__name__
         return ""
 
-    found = _in_parallel({peer: partial(attempt, address) for peer, address in addresses.items()}, timeout + 0.5)
+    found = in_parallel({peer: partial(attempt, address) for peer, address in addresses.items()}, timeout + 0.5)
     return {peer: found.get(peer, "name resolution timed out") for peer in addresses}
 
 
 def probe(settings: Settings, timeout: float, nodes: Mapping[str, str | None]) -> dict[str, Errors]:
     """Send REQUEST to each of the nodes. Those that do not respond in time are left out."""
     request = partial(ask, settings, REQUEST, {"timeout": timeout}, timeout=timeout + 1)
-    return _in_parallel({node_id: partial(request, target=target) for node_id, target in nodes.items()}, timeout + 2)
+    return in_parallel({node_id: partial(request, target=target) for node_id, target in nodes.items()}, timeout + 2)
 
 
-def _in_parallel(calls: Mapping[str, Callable[[], Any]], timeout: float) -> dict[str, Any]:
+def in_parallel(calls: Mapping[str, Callable[[], Any]], timeout: float) -> dict[str, Any]:
     """Return the results that arrive in time. The threads are daemons, because name resolution has no time limit."""
     results: dict[str, Any] = {}
 

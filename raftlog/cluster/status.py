@@ -183,6 +183,12 @@ def _newest(answers: dict[str, Answer], known: Status) -> Status:
     return _leader(statuses) or max(statuses, key=_term, default=known)
 
 
+def _primary(statuses: Iterable[Status]) -> dict[str, Any] | None:
+    """Return the primary of the newest epoch that any of these nodes has applied. There is none on SQLite."""
+    primaries = [status["primary"] for status in statuses if status.get("primary")]
+    return max(primaries, key=lambda primary: primary["epoch"], default=None)
+
+
 def _term(status: Status) -> int:
     return int(status.get("current_term", 0))
 
@@ -219,7 +225,7 @@ def summarize(answers: dict[str, Answer], here: str, known: Status, first_member
         "commit_index": leader.get("commit_index") if leader else None,
         "log_time_ahead": leader.get("log_time_ahead", 0.0) if leader else None,
         "write_lock": leader.get("write_lock") if leader else None,
-        "lock_table": leader.get("lock_table") if leader else None,
+        "primary": _primary(statuses.values()),
         "configuration": newest.get("configuration"),
         "members": rows,
         "feature_version": max(filter(None, (row["feature_version"] for row in rows)), default=None),
@@ -366,28 +372,18 @@ def role_word(role: Any) -> str:
     return str(role).replace("_", "-")
 
 
-def _lock_table_sentence(report: dict[str, Any]) -> str:
-    """Name the holders of table locks and advisory locks on PostgreSQL, and those who wait for any lock."""
-    table = report.get("lock_table") or {"holders": [], "waiting": []}
-    holders = [f"{each['owner']} holds {_some(each['locks'])}." for each in table["holders"]]
-    waiters = [
-        f"{each['owner']} waits for {each['lock']}{' behind ' if each['behind'] else ''}{_some(each['behind'])}."
-        for each in table["waiting"]
-    ]
-    more = max(len(holders) - WAITERS_SHOWN, 0) + max(len(waiters) - WAITERS_SHOWN, 0)
-    rest = [f"{more} more hold locks or wait."] if more else []
-    return " ".join(holders[:WAITERS_SHOWN] + waiters[:WAITERS_SHOWN] + rest)
-
-
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:WAITERS_SHOWN]) + (" and others" if len(names) > WAITERS_SHOWN else "")
+def primary_sentence(report: dict[str, Any]) -> str:
+    """Name the member whose PostgreSQL server runs the transactions, or return "" if there is none."""
+    if not (primary := report.get("primary")):
+        return ""
+    return f"{primary['node_id']} is the primary since entry {primary['epoch']}: {primary['address']}"
 
 
 def write_lock_sentence(report: dict[str, Any]) -> str:
-    """Name the holders of locks and those who wait, or return "" if there is none or it is unknown."""
+    """Name the holder of the write lock and those who wait, or return "" if there is none or it is unknown."""
     write_lock = report["write_lock"] or {}
     if not (holder := write_lock.get("holder")):
-        return _lock_table_sentence(report)
+        return ""
     purpose = " for a schema change" if holder["schema_lock"] else ""
     held = f"has held the write lock{purpose} for {holder['seconds']:.1f} s."
     waiting = [f"{each['program']} (node {each['node']}, {each['seconds']:.1f} s)" for each in write_lock["waiting"]]

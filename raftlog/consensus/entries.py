@@ -33,7 +33,7 @@ OPEN_SESSION: Final = 2
 COMMAND: Final = 3
 TRANSACTION: Final = 4
 SCHEMA: Final = 5
-# Auto-increment primary keys for a transaction on PostgreSQL, or a table's checksum. It changes no rows.
+# A table's checksum. It changes no rows.
 RESERVE: Final = 6
 # The only kind of entry whose log time may be earlier than its predecessor's (log_time.py).
 TIME_SET_BACK: Final = 7

@@ -56,7 +56,6 @@ from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.position import check_position
-from raftlog.state_machine.transactions.write_set import locking_of
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
@@ -126,6 +125,7 @@ class Node:
         # The commands that each member can apply. None until start(), or if the state machine has no commands.
         self._known_commands: KnownCommands | None = None
         self._features: Features | None = None  # likewise
+        self._keeper: Any = None  # the PrimaryKeeper, on PostgreSQL
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
         # The event thread's queue: Raft events, and lists of members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
@@ -189,6 +189,8 @@ class Node:
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Transfer leadership, answer waiting callers, stop all threads, and close the data directory."""
+        if self._keeper is not None and not self.failed.is_set():
+            self._keeper.hand_over(timeout / 2)
         for component in self.components:
             component.ask_to_stop()
         self._peers.close()  # so that no component waits for an answer
@@ -349,7 +351,7 @@ class Node:
         self.disk_space = DiskSpace(settings, service, self._peers.ask)
         yield self.disk_space
         service.is_applying = lambda: machine.healthy and not (machine.waits_for() or files.problem)
-        service.state.proposals.serve_database(locking_of)
+        service.state.proposals.keeps_committed = True
         self._count_sessions = lambda: machine.session_count
         remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
@@ -367,6 +369,8 @@ class Node:
             from raftlog.node.index_builder import IndexBuilder
 
             yield IndexBuilder(settings, service, self._peers.ask)
+            if machine.captures:
+                yield from self._primary_components(service, machine)
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )
@@ -377,6 +381,15 @@ class Node:
         yield Upkeep(service, machine)
         self._features = Features(service, machine)
         yield self._features
+
+    def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
+        from raftlog.node.command_runner import CommandRunner  # these need psycopg
+        from raftlog.node.primary import PrimaryKeeper
+
+        self._keeper = PrimaryKeeper(self.settings, service, self._peers.ask)
+        runner = CommandRunner(self.settings, service, self._keeper)
+        machine.on_queued = self._keeper.on_change = runner.wake
+        yield from (self._keeper, runner)
 
     def _websockets(self, peer_id: str) -> PeerChannel:
         return self.peer_channel(
@@ -429,6 +442,8 @@ class Node:
                 self._save_members(event)
                 continue
             self.history.note_event(event)
+            if self._keeper is not None:
+                self._keeper.wake()
             if isinstance(event, ConfigurationChanged):
                 with contextlib.suppress(OSError):
                     markers.note_voters(self._storage, self.service.state.raft)

@@ -25,7 +25,6 @@ from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, St
 from raftlog.log_fields import log_fields
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.runtime import clock, forks
-from raftlog.runtime.lock_messages import LockReply, LockRequest
 from raftlog.runtime.ports import (
     NOT_PROPOSED,
     Claim,
@@ -207,16 +206,6 @@ class HostProposer:
     def note_upload(self, upload: int, state: str) -> None:
         """See ports.Proposer. A node in this process would end together with the upload, so only `raft run` is told."""
         self._client.tell("note_upload", {"upload": upload, "state": state})
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        """See ports.Proposer. This process remains the node until owner_ended()."""
-        with self._changed:
-            if request.owner not in self._write_locks:
-                self._changed.wait_for(lambda: not self._gives_way or self._node is None, DRAIN_TIMEOUT)
-        return self._service_for(request.owner, self.settings.proposal_timeout).request_locks(request)
-
-    def owner_ended(self, owner: bytes) -> None:
-        self._write_lock_is_over(owner)
 
     def _service_for(self, use: object, timeout: float) -> Proposer:
         """Return `raft run`, or else the node in this process, which stays until `use` is over. Blocks.

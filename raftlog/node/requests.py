@@ -1,7 +1,7 @@
 """The requests that a node answers: status, metrics, its log, its threads, and changes made by a leader.
 
 A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics",
-"reach" and "readiness" wait for other nodes.
+"reach", "readiness" and "try_database_servers" wait for other hosts.
 A membership change continues after the response, and its progress is shown in the status.
 Changes raise NotProposed (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
@@ -28,6 +28,7 @@ from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.status import collect
 from raftlog.consensus.configuration import configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
+from raftlog.node import database_access
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
 from raftlog.node.readiness import Obstacle
@@ -81,6 +82,14 @@ class NodeRequests:
         peers = set(self._state.raft.configuration.servers) - {node.settings.node_id}
         addresses = {peer: node.peer_addresses.of(peer) for peer in sorted(peers)}
         return reach.try_peers(node.settings, addresses, float(arguments["timeout"]))
+
+    @request(database_access.DESCRIBE)
+    def _describe_database_server(self, arguments: dict[str, Any]) -> database_access.Found:
+        return database_access.describe(self._node.settings, float(arguments["timeout"]))
+
+    @request(database_access.TRY)
+    def _try_database_servers(self, arguments: dict[str, Any]) -> dict[str, database_access.Found]:
+        return database_access.try_servers(self._node.settings, arguments["addresses"], float(arguments["timeout"]))
 
     @request(MODULES)
     def _modules(self, arguments: dict[str, Any]) -> list[str]:

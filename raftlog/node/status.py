@@ -10,14 +10,10 @@ from raftlog.consensus.configuration import Configuration, configuration_as_data
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.lock_modes import LockMode
-from raftlog.runtime.lock_table import LockTable
 from raftlog.runtime.peer import Peer
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
 from raftlog.runtime.write_lock_queue import Queued
-
-LOCKS_LISTED = 20  # of each holder
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[str, Any]:
@@ -50,7 +46,6 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
             "protocol_violations": state.violations,
             "waiting_proposals": len(state.proposals),
             "write_lock": _write_lock(state, now),
-            "lock_table": _lock_table(state.proposals.locks.table),
             "members": members,
             "former_members": former_members([configuration for _, configuration in raft.log.configurations]),
         }
@@ -105,25 +100,6 @@ def describe_recovery(raft: Raft) -> str:
     barrier = raft.recovery_index if raft.recovery_term == raft.current_term else 0
     until = f"entry {barrier} is here and committed" if barrier else "a leader has reported which entries it lacks"
     return f"repairing: does not vote or count until {until} (its log ends at {raft.log.last_index})"
-
-
-def _lock_table(table: LockTable) -> dict[str, Any]:
-    """Describe the leader's lock table, leaving out rows that nobody waits for. The caller must hold the monitor."""
-    holders = {
-        owner: sorted(lock for lock in owner.held if not lock.table or (not lock.item and lock.mode >= LockMode.SHARE))
-        for owner in table.owners.values()
-    }
-    return {
-        "holders": [
-            {"owner": owner.describe(), "locks": [lock.describe() for lock in locks[:LOCKS_LISTED]]}
-            for owner, locks in holders.items()
-            if locks
-        ],
-        "waiting": [
-            {"owner": owner.describe(), "lock": lock.describe(), "behind": [each.describe() for each in blockers]}
-            for owner, lock, blockers in table.blocked()
-        ],
-    }
 
 
 def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:

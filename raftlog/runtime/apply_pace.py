@@ -16,10 +16,11 @@ NOW: Final = -inf
 
 
 class ApplyPace:
-    """Monitor: held. Only the state machine thread changes the fields. Times are monotonic seconds."""
+    """Monitor: held. Only the state machine thread changes the times, which are monotonic seconds."""
 
     def __init__(self) -> None:
         self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
+        self.is_eager = False  # whether every entry is applied immediately, as if a caller were waiting
         self.ended_at = -inf  # of the last batch
         self.began_at = inf  # of the batch that is being applied, if any
         self._long_ended_at = -inf
@@ -35,4 +36,4 @@ class ApplyPace:
 
     def due_at(self, count: int, *, is_awaited: bool) -> float:
         """When to apply the `count` entries that are committed."""
-        return NOW if is_awaited or count >= self.max_entries else self.ended_at + WITHOUT_CALLERS
+        return NOW if is_awaited or self.is_eager or count >= self.max_entries else self.ended_at + WITHOUT_CALLERS

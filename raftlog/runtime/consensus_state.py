@@ -38,9 +38,6 @@ from raftlog.runtime import clock, ports
 from raftlog.runtime.apply_pace import ApplyPace
 from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.files import FileProgress
-from raftlog.runtime.lock_messages import LockGrants, LockReport, LockRequest
-from raftlog.runtime.lock_modes import LockStatus
-from raftlog.runtime.lock_node import LockDone, NodeLocks
 from raftlog.runtime.log_writer import LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
@@ -93,11 +90,7 @@ class ConsensusState(LogWriter):
         self.reads = Reads(raft, self.measures.reads, self.files.has)
         self.apply_pace = ApplyPace()
         self.write_locks = WriteLocks(raft, self.proposals.write_locks)
-        self.locks = NodeLocks(
-            raft, self.proposals.locks, self.proposals.ending_owners, wall_clock(), monitor.monotonic()
-        )
         self.sequences = Sequences(raft, wall_clock())
-        self.proposals.on_append = lambda payloads: self.sequences.ranges.appended(payloads, raft.log.last_index)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
@@ -120,12 +113,10 @@ class ConsensusState(LogWriter):
                     self.step(message, now)
                 elif isinstance(message, ports.ForwardProposals):
                     deferred += self._route(self.proposals.propose_forwarded(message, now))
-                elif isinstance(message, LockReport):
-                    self.proposals.locks.receive(message, now)
                 elif isinstance(message, ports.ClaimsReport):
                     self.write_locks.receive_report(message, now)
                 elif isinstance(message, ports.DrawRequest):
-                    deferred += self._route(self.sequences.receive_request(message, now))
+                    deferred += self._route(self.sequences.receive_request(message))
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
@@ -141,12 +132,10 @@ class ConsensusState(LogWriter):
             for message in messages:
                 if isinstance(message, ports.ForwardResponse):
                     deferred += self.proposals.forward_answered(message, now)
-                elif isinstance(message, LockGrants):
-                    deferred += self.locks.receive(message, now)
                 elif isinstance(message, ports.WriteLockHolder):
                     self.write_locks.receive_holder(message, now)
                 elif isinstance(message, ports.DrawResponse):
-                    deferred += self.sequences.receive_response(message, now)
+                    deferred += self.sequences.receive_response(message)
                 elif isinstance(message, RaftMessage):
                     self.step(message, now)
             deferred += self.settle(now, wake=(peer,))
@@ -176,7 +165,7 @@ class ConsensusState(LogWriter):
 
     # Callers
 
-    def propose(self, proposals: list[ports.Proposal], resent: Sequence[bytes] = ()) -> None:
+    def propose(self, proposals: list[ports.Proposal]) -> None:
         """Submit proposals, each with a deadline instead of a timeout. Monitor: takes it."""
         deferred: DeferredCalls = []
         with self.monitor:
@@ -186,7 +175,7 @@ class ConsensusState(LogWriter):
                 for payloads, _, done in proposals:
                     deferred.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
             else:
-                deferred += self.proposals.submit(proposals, now, resent)
+                deferred += self.proposals.submit(proposals, now)
             deferred += self.settle(now)
         run(deferred)
 
@@ -214,13 +203,6 @@ class ConsensusState(LogWriter):
             deferred = self.write_locks.release(key) + self.settle(self.monitor.monotonic())
         run(deferred)
 
-    def request_locks(self, request: LockRequest, done: LockDone, client: object = None) -> None:
-        """Pass on the request of a lock owner in the process `client`. Monitor: takes it."""
-        with self.monitor:
-            now = self.monitor.monotonic()
-            deferred = self.locks.request(request, done, client, now) + self.settle(now)
-        run(deferred)
-
     def draw_keys(self, draw: ports.Draw, timeout: float, done: DrawDone) -> None:
         """Ask the leader for auto-increment keys. Monitor: takes it."""
         with self.monitor:
@@ -231,8 +213,7 @@ class ConsensusState(LogWriter):
 
     def requests_for(self, peer: str, now: float) -> list[PeerMessage]:
         """Return the claims and draws that are due, if `peer` leads. Send them before proposals. Monitor: held."""
-        reports: list[PeerMessage] = [*self.locks.take_report(peer, now), *self.write_locks.take_report(peer, now)]
-        return [*reports, *self.sequences.take_requests(peer)]
+        return [*self.write_locks.take_report(peer, now), *self.sequences.take_requests(peer)]
 
     def connection_lost(self, peer: str, now: float) -> None:
         """Resend what may have been lost with the connection to `peer`. Monitor: held."""
@@ -240,7 +221,6 @@ class ConsensusState(LogWriter):
         if peer == self.raft.leader_id:
             self.sequences.ask_again()
             self.write_locks.report_at = -inf
-            self.locks.start_over()
 
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
@@ -277,31 +257,25 @@ class ConsensusState(LogWriter):
         answers = self._route(*ready.replies) if ready.replies else []
         for event in ready.events:
             answers.append((self._on_event, event))
-            proposals.locks.note_members(now)
         if ready.is_new_leadership:
             self._leadership_changed(now)
             wake = self.peers
         if not self.write_locks.is_idle:
             answers += self._move_write_locks(now)
-        answers += self._move_locks(ready, now)
-        self.sequences.has_asked_core = False
         if self.sequences.unsent:
-            answers += self.sequences.ask_itself(now)
+            answers += self.sequences.ask_itself()
         answers += proposals.refused
         proposals.refused.clear()
         if self.reads.waiting_for_apply:
             answers += self.reads.applied()
         if ready.reads:
-            answers += self.reads.confirmed(ready.reads, now) + self.sequences.confirmed(ready.reads)
+            answers += self.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
-            report_at = min(self.write_locks.report_at, self.locks.report_at)
-            is_due = proposals.to_forward or self.sequences.unsent or report_at <= now
+            is_due = proposals.to_forward or self.sequences.unsent or self.write_locks.report_at <= now
             wake = (raft.leader_id,) if is_due else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
-        has_asked, proposals.locks.check.has_asked = proposals.locks.check.has_asked, False
-        has_asked |= self.sequences.has_asked_core
-        if has_asked or raft.log.last_index > last_index:  # a read or waiting proposals are new input for the core
-            deferred += self.settle(now, wake=self.peers if has_asked else ())
+        if raft.log.last_index > last_index:  # waiting proposals are new input for the core
+            deferred += self.settle(now)
         return deferred
 
     def _leadership_changed(self, now: float) -> None:
@@ -309,9 +283,6 @@ class ConsensusState(LogWriter):
         raft, proposals = self.raft, self.proposals
         reporting = [peer for peer, each in self.peers.items() if each.connected and raft.role is Role.LEADER]
         proposals.write_locks.start_over(reporting, now + raft.settings.election_timeout / 2)
-        proposals.locks.start_over(reporting, now)
-        self.locks.start_over()
-        self.locks.report_to_itself(now)
         self.write_locks.leadership_changed(now)
         self.write_locks.report_to_itself(now)  # before its own proposals can overtake a holder
         self.sequences.leadership_changed()
@@ -348,21 +319,7 @@ class ConsensusState(LogWriter):
         if count <= 0:
             return inf
         is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.is_waiting)
-        return self.apply_pace.due_at(count, is_awaited=is_awaited or self.locks.is_waiting)
-
-    def _move_locks(self, ready: Ready, now: float) -> DeferredCalls:
-        """Monitor: held."""
-        if ready.reads:
-            self.proposals.locks.check.answered(ready.reads, now)
-        if not self.locks.has_work(now):
-            return []
-        answers, deferred = self.locks.move(now)
-        for answer in answers:  # it may be owed the commit index
-            if answer.grants and (sender := self.peers.get(answer.recipient)) is not None:
-                deferred += sender.take(now)
-        if self.locks.next_deadline < self.step_down_timer_work.deadline:
-            self.step_down_timer_work.notify()
-        return self._route(*answers) + deferred
+        return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
     def _move_write_locks(self, now: float) -> DeferredCalls:
         """Append the entries that are no longer held back, and grant the lock to the next waiter. Monitor: held."""
@@ -394,7 +351,6 @@ class ConsensusState(LogWriter):
             self.proposals.write_locks.deadline,
             self.reads.next_deadline,
             self.write_locks.next_deadline,
-            self.locks.next_deadline,
             self.sequences.next_deadline,
             *[sender.next_deadline() for sender in self.peers.values()],
         )
@@ -415,12 +371,8 @@ class ConsensusState(LogWriter):
             self.apply_pace.ended(now)
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
-            has_owners = bool(self.locks.owners)
-            for outcome in outcomes if has_owners else ():
-                if (waiter := self.proposals.waiters.get(outcome.key)) and waiter.locking is not None:
-                    self.locks.entry_applied(waiter.locking)
             deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
-            if self.write_locks.claims or (has_owners and self.locks.has_work(now)):
+            if self.write_locks.claims:
                 self.write_locks.applied(outcomes)
                 deferred += self.settle(now)
         run(deferred)
@@ -455,6 +407,10 @@ class ConsensusState(LogWriter):
         """Have another voter lead during this work, until a call with "". Monitor: takes it."""
         self._prefer_other_leader("busy", work)
 
+    def note_database_unavailable(self, reason: str) -> None:
+        """Have another voter lead while the database server is down, until a call with "". Monitor: takes it."""
+        self._prefer_other_leader("database_unavailable", reason)
+
     def note_drained(self, reason: str) -> None:
         """Have another voter lead while the host is out of service, until a call with "". Monitor: takes it."""
         self._prefer_other_leader("drained", reason)
@@ -463,7 +419,7 @@ class ConsensusState(LogWriter):
         def note(raft: Raft, now: float) -> None:
             setattr(self, field, reason)
             if not (self.disk_full or self.disk_stalled):
-                raft.set_ineligible(self.damaged or self.busy or self.drained, now, takes_entries=True)
+                raft.set_ineligible(self.reason_not_to_lead, now, takes_entries=True)
 
         self.call_locked(note)
 
@@ -482,7 +438,6 @@ class ConsensusState(LogWriter):
         """Monitor: held."""
         ended = self.proposals.end_all(error, text) + self.reads.end_all(text) + self.sequences.expire(inf)
         status = ports.ClaimStatus.STOPPING if self.stopping else ports.ClaimStatus.UNAVAILABLE
-        ended += self.locks.stop(LockStatus[status.name], text, self.monitor.monotonic())
         return ended + self.write_locks.stop(ports.ClaimAnswer(status, reason=text))
 
     # Internals

@@ -54,6 +54,8 @@ class LogWriter:
         self.damaged = ""
         # Long work that keeps this node from applying entries, or "" (note_busy()). It has the same effect.
         self.busy = ""
+        # Why the database server cannot be used, or "" (note_database_unavailable()). It has the same effect.
+        self.database_unavailable = ""
         # Set while the host is out of service (note_drained()). It has the same effect.
         self.drained = ""
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
@@ -63,6 +65,11 @@ class LogWriter:
         self.leader_arrivals: dict[str, float] = {}
         self.measures = Measures()
         self._election_timeout = raft.settings.election_timeout
+
+    @property
+    def reason_not_to_lead(self) -> str:
+        """Why another voter should lead although this one accepts entries, or "". Monitor: held."""
+        return self.damaged or self.database_unavailable or self.busy or self.drained
 
     def arrived(self, message: PeerMessage, at: float) -> None:
         """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
@@ -161,7 +168,7 @@ class LogWriter:
         if self.disk_full:
             self.raft.set_ineligible("its disk is full", now)
         else:
-            self.raft.set_ineligible(self.damaged or self.busy or self.drained, now, takes_entries=True)
+            self.raft.set_ineligible(self.reason_not_to_lead, now, takes_entries=True)
         if not succeeded:
             self.unwritten = work
         elif work is not None and (last_id := work.last_id) is not None:

@@ -16,7 +16,6 @@ from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
 from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
-from raftlog.runtime.lock_messages import LockGrants, LockReply, LockReport, LockRequest
 
 # Peer messages that are not part of Raft: forwarding proposals to the leader
 
@@ -26,8 +25,6 @@ class ForwardProposals(Message, frozen=True, tag="fp"):
 
     request_id: int
     payloads: list[bytes]
-    # The keys of those that may be in a log already (rule: lock table).
-    resent: list[bytes] = []
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):
@@ -41,8 +38,6 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     keys: list[bytes] = []  # msgspec copies it
     # The error message for the callers, if the reason is "unsupported", "leader_busy" or "locked".
     text: str = ""
-    # The keys that the lock table has refused, and why. The other fields describe the remaining payloads.
-    refused: dict[bytes, str] = {}
 
 
 # The cluster's write lock (write_lock.py)
@@ -110,66 +105,13 @@ class WriteLockHolder(Message, frozen=True, tag="lh"):
 # The leader's sequences (sequences.py)
 
 
-class Position(NamedTuple):
-    """The state of a PostgreSQL sequence, as setval() takes it."""
-
-    last: int
-    is_called: bool
-
-
-class Reserved(NamedTuple):
-    """The result of `entry`: the leadership `leader` may hand out the values after `start`, up to `mark`."""
-
-    identity: str  # unlike the sequence's name, it is never changed or reused
-    epoch: int  # it rises when the sequence is set
-    leader: str
-    start: Position
-    mark: Position
-    increment: int
-    end: int  # the sequence's last value
-    entry: int
-    schema: int  # the last schema entry
-
-
-class Move(NamedTuple):
-    """The part of a Draw that is about a PostgreSQL sequence (ranges.py)."""
-
-    reserved: Reserved | None = None  # the caller has proposed it since it began to draw
-    # Instead of drawing values, move the sequence to `to` if it still has this Span.version.
-    version: str = ""
-    to: Position | None = None
-
-
-class SpanStatus(enum.IntEnum):
-    DONE = 0
-    RESERVE = 1  # ask again, with the result of a reservation
-    REFUSED = 2  # the sequence has moved, or has too few values left
-
-
-class Span(NamedTuple):
-    """The answer to a Move. The values follow `position`. The caller is to reserve the `wanted` values after it."""
-
-    status: SpanStatus
-    leader: str
-    epoch: int | None = None
-    position: Position | None = None
-    wanted: int = 0
-    version: str = ""  # after the move. Each move changes it, so that a repeated request is refused
-    increment: int = 1
-    schema: int = 0
-
-
 class Draw(msgspec.Struct, array_like=True, frozen=True):
-    """A request for `count` consecutive keys above `counter`. `epoch` rises when the table's counter is set back.
-
-    With `move`, it is for the values of the PostgreSQL sequence that `table` names.
-    """
+    """A request for `count` consecutive keys above `counter`. `epoch` rises when the table's counter is set back."""
 
     table: str
     count: int
     counter: int
     epoch: int
-    move: Move | None = None
 
 
 class DrawnKeys(NamedTuple):
@@ -177,31 +119,20 @@ class DrawnKeys(NamedTuple):
 
     first: int
     term: int
-    span: Span | None = None  # the answer to Draw.move
 
 
 class DrawRequest(Message, frozen=True, tag="dq"):
     request_id: int
     draw: Draw
-    incarnation: str = ""  # as in ReadIndexRequest
 
 
 class DrawResponse(Message, frozen=True, tag="dr"):
     request_id: int
     keys: DrawnKeys
-    is_fresh: bool = True  # otherwise the sender may have been deposed before the request was made
 
 
 PeerMessage = (
-    RaftMessage
-    | LockReport
-    | LockGrants
-    | ForwardProposals
-    | ForwardResponse
-    | ClaimsReport
-    | WriteLockHolder
-    | DrawRequest
-    | DrawResponse
+    RaftMessage | ForwardProposals | ForwardResponse | ClaimsReport | WriteLockHolder | DrawRequest | DrawResponse
 )
 
 # Outcomes of proposals
@@ -392,12 +323,6 @@ class Proposer(Protocol):
         """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.
 
         Raises NodeUnavailable.
-        """
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        """Pass on the request of a LockOwner, and wait about a second at most. Raises NodeUnavailable.
-
-        A proposer may also have an `owner_ended(owner)` method, which is called once that owner holds nothing.
         """
 
     def release_write_lock(self, key: bytes) -> None:

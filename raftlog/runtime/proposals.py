@@ -13,7 +13,7 @@ Monitor: held, in every method. Methods return the calls to run outside the moni
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from math import ceil, inf
 from typing import Final
@@ -34,8 +34,6 @@ from raftlog.exceptions import (
 )
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.known_commands import KnownCommands
-from raftlog.runtime.lock_leader import LockLeader
-from raftlog.runtime.lock_modes import Locking
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
 from raftlog.runtime.write_lock_queue import HOLD_LIMIT, WriteLockQueue
@@ -62,8 +60,6 @@ class Waiter:
     placements: int = 0
     # (index, term) at which a leader has appended it; (0, 0): unknown. It stays once that entry is committed.
     position: tuple[int, int] = (0, 0)
-    locking: Locking | None = None
-    is_resent: bool = False  # whether its process has sent it before, over another connection
 
 
 class Proposals:
@@ -88,13 +84,8 @@ class Proposals:
         self._leader_busy = ""
         # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
         self.write_locks = WriteLockQueue()
-        # The lock table, if this server leads. It refuses some proposals.
-        self.locks = LockLeader(raft)
-        # For each forwarded request with payloads that are held back: its `resent`, and the refusals so far.
-        self._unfinished: dict[tuple[str, int], tuple[list[bytes], dict[bytes, str]]] = {}
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.known_commands: KnownCommands | None = None
-        self.on_append: Callable[[list[bytes]], None] = lambda payloads: None  # ConsensusState sets it once
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
@@ -103,12 +94,9 @@ class Proposals:
     def __len__(self) -> int:
         return len(self.waiters)
 
-    def serve_database(self, locking_of: Callable[[bytes], Locking | None]) -> None:
-        self.keeps_committed, self.locks.locking_of = True, locking_of
-
     # From callers
 
-    def submit(self, proposals: Iterable[Proposal], now: float, resent: Iterable[bytes] = ()) -> DeferredCalls:
+    def submit(self, proposals: Iterable[Proposal], now: float) -> DeferredCalls:
         """Accept proposals, each with a deadline instead of a timeout, and place them together.
 
         Returns the calls for those that are rejected immediately. Every other payload gets one outcome later.
@@ -123,8 +111,6 @@ class Proposals:
                 refused.append((done, [not_proposed(payload[KEY], Overloaded, text) for payload in payloads[room:]]))
                 payloads = payloads[:room]
             fresh += self._add(payloads, deadline, done, now)
-        for key in filter(self.waiters.__contains__, resent):
-            self.waiters[key].is_resent = True
         self._place(fresh, now)
         return refused
 
@@ -136,7 +122,7 @@ class Proposals:
             key = payload[KEY]
             waiting = self.waiters.get(key)
             if waiting is None:
-                self.waiters[key] = Waiter(payload, deadline, done, now, locking=self.locks.locking_of(payload))
+                self.waiters[key] = Waiter(payload, deadline, done, now)
                 fresh.append(key)
             else:  # the same caller over a new connection
                 waiting.done = done
@@ -155,10 +141,9 @@ class Proposals:
         passing, held_back = self._partition(message.payloads)
         if held_back and not self.write_locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
-        response = self._append_forwarded(message.sender, message.request_id, passing, message.resent, now)
+        response = self._append_forwarded(message.sender, message.request_id, passing, now)
         if not held_back or response.reason:
             return response
-        self._unfinished[message.sender, message.request_id] = message.resent, response.refused
         self.write_locks.hold(held_back, message.sender, message.request_id, now)
         return None
 
@@ -177,32 +162,26 @@ class Proposals:
         held_back = [payload for payload in payloads if write_locks.holds_back(payload)]
         return [payload for payload in payloads if not write_locks.holds_back(payload)], held_back
 
-    def _append_forwarded(
-        self, peer: str, request_id: int, payloads: list[bytes], resent: Container[bytes], now: float
-    ) -> ForwardResponse:
+    def _append_forwarded(self, peer: str, request_id: int, payloads: list[bytes], now: float) -> ForwardResponse:
         raft = self._raft
         first_index, reason, text = 0, "", ""
         if self._unsupported(payloads):  # a voter was added while they were held back, so reject them on the retry
             return self._forward_response(peer, request_id, 0, "overloaded")
-        payloads, lockings, refused = self.locks.admit(payloads, peer, resent)
         try:
             if payloads:
                 first_index = raft.propose(payloads, self._log_time(now), now).index
                 raft.expect_commit(peer, first_index + len(payloads) - 1)
-                self._appended(payloads, lockings, first_index)
+                self._appended(payloads)
         except NotLeader:
             reason = "not_leader"
         except LeaderBusy as error:
             reason, text = "leader_busy", str(error)
         except Overloaded:
             reason = "overloaded"
-        response = self._forward_response(peer, request_id, first_index, reason, text=text)
-        return msgspec.structs.replace(response, refused=refused) if refused else response
+        return self._forward_response(peer, request_id, first_index, reason, text=text)
 
-    def _appended(self, payloads: list[bytes], lockings: list[Locking | None], first_index: int) -> None:
-        self.locks.appended(payloads, lockings, first_index)
+    def _appended(self, payloads: list[bytes]) -> None:
         self.write_locks.appended(payloads)
-        self.on_append(payloads)
         if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
             for peer in self._raft.progress:
                 self._raft.expect_commit(peer, self._raft.log.last_index)
@@ -227,18 +206,14 @@ class Proposals:
             assert self.write_locks.holder is not None
             holder = self.write_locks.holder.describe(now)
             if refused.peer:
-                _, earlier = self._unfinished.pop((refused.peer, refused.request_id), ([], {}))
-                response = self._forward_response(refused.peer, refused.request_id, 0, "locked", keys, holder)
-                responses.append(msgspec.structs.replace(response, refused=earlier))
+                responses.append(self._forward_response(refused.peer, refused.request_id, 0, "locked", keys, holder))
             else:
                 answered += self._locked_out(self._unplace(keys), holder, now)
         while (held_back := self.write_locks.take_released()) is not None:
             keys = [payload[KEY] for payload in held_back.payloads]
             if held_back.peer:
-                peer, request_id = held_back.peer, held_back.request_id
-                resent, earlier = self._unfinished.pop((peer, request_id), ([], {}))
-                response = self._append_forwarded(peer, request_id, held_back.payloads, resent, now)
-                responses.append(msgspec.structs.replace(response, keys=keys, refused=earlier | response.refused))
+                response = self._append_forwarded(held_back.peer, held_back.request_id, held_back.payloads, now)
+                responses.append(msgspec.structs.replace(response, keys=keys))
             else:
                 self._place(keys, now)
         return responses, answered
@@ -249,23 +224,10 @@ class Proposals:
             key
             for key in keys
             if not (waiter := self.waiters[key]).placements
-            and not (waiter.is_resent and waiter.locking)
             and (waiter.payload[0] in (TRANSACTION, SCHEMA) or waiter.deadline < now + 2 * HOLD_LIMIT)
         }
         self._park([key for key in keys if key not in ended], now)
         return self._end([key for key in keys if key in ended], WriteLockHeld, f"{holder}; try again when it has ended")
-
-    def _refused_by_locks(self, refused: dict[bytes, str], now: float, *, were_placed: bool) -> None:
-        for key in self._unplace(list(refused), were_refused=were_placed):
-            self.refused += self._locked_out([key], refused[key], now)
-
-    def _resent(self, keys: list[bytes], placements: int) -> list[bytes]:
-        """Return those with more than this many placements, or that an earlier run of this node may have placed."""
-        waiters = [(key, self.waiters[key]) for key in keys]
-        return [key for key, each in waiters if each.locking and (each.is_resent or each.placements > placements)]
-
-    def ending_owners(self) -> set[bytes]:
-        return {waiter.locking.owner for waiter in self.waiters.values() if waiter.locking is not None}
 
     # From the log
 
@@ -317,7 +279,6 @@ class Proposals:
             self._unplace(keys)  # not sent, or not answered: these are not placed, even if the leader is the same
         self.to_forward.clear()
         self._forwarded.clear()
-        self._unfinished.clear()
         self._unplaced.clear()
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
@@ -345,20 +306,16 @@ class Proposals:
         request_id = self._next_request_id
         self._next_request_id += 1
         self._forwarded[request_id] = (peer, keys)
-        return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads, self._resent(keys, 1))
+        return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads)
 
     def forward_answered(self, response: ForwardResponse, now: float) -> DeferredCalls:
         """Handle the leader's response to forwarded proposals."""
         _, keys = self._forwarded.pop(response.request_id, ("", []))
-        if refused_by_locks := {key: response.refused[key] for key in keys if key in response.refused}:
-            self._refused_by_locks(refused_by_locks, now, were_placed=True)
-            keys = [key for key in keys if key not in refused_by_locks]
         if response.first_index:
             # Those that a write lock did not hold back were appended earlier, so first_index is an upper bound.
             for key in set(keys).difference(response.keys) if response.keys else ():
                 self._note_appended([key], response.first_index, response.term)
-            appended = [key for key in response.keys or keys if key not in response.refused]
-            self._note_appended(appended, response.first_index, response.term)
+            self._note_appended(response.keys or keys, response.first_index, response.term)
             self._leader_busy = ""
             return []
         untouched: list[bytes] = []
@@ -458,36 +415,32 @@ class Proposals:
                 if not self.waiters[key].placements:
                     self.refused += self._end([key], CommandNotSupported, reason)
             keys = [key for key in keys if key not in unsupported]
-        refused: dict[bytes, str] | None = {}
         if raft.role is Role.LEADER:
-            refused = self._append_own(keys, now)
+            if not self._append_own(keys, now):
+                self._park(keys, now)
+                return
         elif raft.leader_id:
             self.to_forward.extend(keys)
         else:
             self._unplaced.extend(keys)
             return
-        if refused is None:
-            self._park(keys, now)
-            return
         for key in keys:
             self.waiters[key].placed_with = raft.leader_id, raft.current_term
-        self._refused_by_locks(refused, now, were_placed=False)
 
-    def _append_own(self, keys: list[bytes], now: float) -> dict[bytes, str] | None:
-        """Append the proposals that no lock holds back. Returns the lock table's refusals, or None if all must wait."""
+    def _append_own(self, keys: list[bytes], now: float) -> bool:
+        """Append the proposals that the write lock does not hold back. Returns False if all must wait."""
         passing, held_back = self._partition([self.waiters[key].payload for key in keys])
-        passing, lockings, refused = self.locks.admit(passing, self._raft.node_id, self._resent(keys, 0))
         if passing:
             try:
                 first_index = self._raft.propose(passing, self._log_time(now), now).index
             except (NotLeader, Overloaded) as error:
                 self._leader_busy = str(error) if isinstance(error, LeaderBusy) else ""
-                return None
+                return False
             self._leader_busy = ""
             self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
-            self._appended(passing, lockings, first_index)
+            self._appended(passing)
         for payload in passing:
             self.waiters[payload[KEY]].placements += 1
         if held_back:  # the limit for waiting callers covers these too
             self.write_locks.hold(held_back, "", 0, now)
-        return refused
+        return True

@@ -3,26 +3,20 @@
 A sequence is a number in the leader's memory. It starts at the table's counter, which each request brings along, and it
 is forgotten with the leadership. Certification rejects a key that is out of order, so nothing needs to be stored.
 
-PostgreSQL's sequences are in ranges.py. Nothing certifies their values, so an answer counts only once it is certain
-that its sender still led when it was asked.
-
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
-from raftlog.consensus.leases import has_lease
 from raftlog.consensus.raft import Raft
-from raftlog.consensus.reads import counted_incarnation, proves_leadership
 from raftlog.consensus.state import Role
 from raftlog.runtime.deferred import DeferredCalls
-from raftlog.runtime.ports import Draw, DrawnKeys, DrawRequest, DrawResponse, SpanStatus
-from raftlog.runtime.ranges import Ranges
+from raftlog.runtime.ports import Draw, DrawnKeys, DrawRequest, DrawResponse
 
 # Called with the keys, or with None if no leader answered in time.
 DrawDone = Callable[[DrawnKeys | None], None]
@@ -46,10 +40,6 @@ class Sequences:
         self.unsent: list[int] = []
         # An answer to a request from before a restart must not match.
         self._ids = itertools.count(first_id)
-        self.ranges = Ranges("")
-        # The id of a read -> the answer that counts once that read has confirmed the leadership.
-        self._unconfirmed: dict[int, DrawResponse] = {}
-        self.has_asked_core = False  # ConsensusState.settle() resets it
 
     def draw(self, draw: Draw, deadline: float, done: DrawDone) -> None:
         request_id = next(self._ids)
@@ -62,8 +52,6 @@ class Sequences:
 
     def leadership_changed(self) -> None:
         self._last.clear()
-        self._unconfirmed.clear()
-        self.ranges = Ranges(f"{self._raft.node_id} {self._raft.current_term} {next(self._ids)}")
         self.ask_again()
 
     def take_requests(self, peer: str) -> list[DrawRequest]:
@@ -73,23 +61,17 @@ class Sequences:
             return []
         unsent, self.unsent = self.unsent, []
         asked = [(request_id, self._asked[request_id].draw) for request_id in unsent if request_id in self._asked]
-        return [DrawRequest(raft.current_term, raft.node_id, peer, *each, counted_incarnation(raft)) for each in asked]
+        return [DrawRequest(raft.current_term, raft.node_id, peer, *each) for each in asked]
 
-    def ask_itself(self, now: float) -> DeferredCalls:
-        responses = [self.receive_request(request, now) for request in self.take_requests(self._raft.node_id)]
-        return [call for response in responses if response for call in self.receive_response(response, now)]
+    def ask_itself(self) -> DeferredCalls:
+        responses = [self.receive_request(request) for request in self.take_requests(self._raft.node_id)]
+        return [call for response in responses if response for call in self.receive_response(response)]
 
-    def receive_request(self, request: DrawRequest, now: float) -> DrawResponse | None:
+    def receive_request(self, request: DrawRequest) -> DrawResponse | None:
         """Return None if this node does not lead. The sender asks again when it hears of the next leader."""
         raft, draw = self._raft, request.draw
         if raft.role is not Role.LEADER or request.term != raft.current_term:
             return None
-        if draw.move is not None:
-            span = self.ranges.move(draw.table, draw.count, draw.move)
-            is_fresh = span.status is SpanStatus.RESERVE or has_lease(raft, now)
-            is_fresh = is_fresh or proves_leadership(raft, request, request.incarnation)
-            keys = DrawnKeys(0, raft.current_term, span)
-            return DrawResponse(raft.current_term, raft.node_id, request.sender, request.request_id, keys, is_fresh)
         epoch, last = self._last.get(draw.table, (-1, 0))
         if draw.epoch >= epoch:
             epoch, last = draw.epoch, max(draw.counter, last if draw.epoch == epoch else 0)
@@ -97,30 +79,12 @@ class Sequences:
         keys = DrawnKeys(last + 1, raft.current_term)
         return DrawResponse(raft.current_term, raft.node_id, request.sender, request.request_id, keys)
 
-    def receive_response(self, response: DrawResponse, now: float) -> DeferredCalls:
+    def receive_response(self, response: DrawResponse) -> DeferredCalls:
         asked = self._asked.get(response.request_id)
         if asked is None or response.term != self._raft.current_term:
             return []
-        if not response.is_fresh:
-            self._unconfirmed[read_id := next(self._ids)] = response
-            self._raft.request_read(read_id, now)
-            self.has_asked_core = True
-            return []
         del self._asked[response.request_id]
         return [(asked.done, response.keys)]
-
-    def confirmed(self, reads: Iterable[tuple[int, int]]) -> DeferredCalls:
-        """Process Ready.reads. The ids of reads.py are far below these."""
-        answers: DeferredCalls = []
-        for read_id, index in reads if self._unconfirmed else ():
-            response = self._unconfirmed.pop(read_id, None)
-            if response is None or response.request_id not in self._asked:
-                continue
-            if index and response.term == self._raft.current_term:
-                answers.append((self._asked.pop(response.request_id).done, response.keys))
-            else:
-                self.unsent.append(response.request_id)
-        return answers
 
     @property
     def next_deadline(self) -> float:

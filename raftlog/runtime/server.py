@@ -34,8 +34,6 @@ from raftlog.runtime.apply import OnApplied, StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
 from raftlog.runtime.event_fields import event_fields
-from raftlog.runtime.lock_messages import LockReply, LockRequest
-from raftlog.runtime.lock_modes import LockStatus
 from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import Peer
@@ -185,11 +183,9 @@ class RaftServer:
         state = self.state
         deadline = state.monitor.monotonic() + timeout
         run(state.call_locked(lambda raft, now: state.write_locks.stop(holders_too=False)))
-        reason = "the node is stopping"
-        run(state.call_locked(lambda raft, now: state.locks.stop(LockStatus.STOPPING, reason, now, holders_too=False)))
         with state.monitor:
             while (now := state.monitor.monotonic()) < deadline:
-                if not (state.write_locks.claims or state.locks.has_transactions):
+                if not state.write_locks.claims:
                     return
                 state.role_changed.wait_until(now + DRAIN_INTERVAL)
 
@@ -333,12 +329,12 @@ class RaftServer:
             call()
             set_status("waiting for calls")
 
-    def propose_here(self, proposals: list[ports.Proposal], resent: Sequence[bytes] = ()) -> None:
+    def propose_here(self, proposals: list[ports.Proposal]) -> None:
         """Like propose(), but in the calling thread, which may block and may call `done` itself.
 
-        `resent` are the keys of those that their process has sent before. Monitor: takes it.
+        Monitor: takes it.
         """
-        self.state.propose(self._valid(proposals), resent)
+        self.state.propose(self._valid(proposals))
 
     def _valid(self, proposals: list[ports.Proposal]) -> list[ports.Proposal]:
         """Convert each timeout to a deadline, and reject the payloads that no node could apply.
@@ -394,12 +390,6 @@ class RaftServer:
         answer: Future[ports.ClaimAnswer] = Future()
         self.state.claim_write_lock(claim, answer.set_result, lambda: True)
         return answer.result()
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        """See ports.Proposer. Monitor: takes it."""
-        reply: Future[LockReply] = Future()
-        self.state.request_locks(request, reply.set_result)
-        return reply.result()
 
     def release_write_lock(self, key: bytes) -> None:
         self.state.release_write_lock(key)

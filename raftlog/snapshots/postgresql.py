@@ -94,20 +94,16 @@ WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.sch
         SELECT 1 FROM pg_depend part
         WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i'))"""
 # The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
-_PLACEHOLDERS: Final = """DO $$ DECLARE name text; own record; BEGIN
+_PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
     IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
-    CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0;
     IF to_regprocedure('raftlog.count_down()') IS NULL THEN
         CREATE FUNCTION raftlog.count_down() RETURNS boolean LANGUAGE sql AS 'SELECT true';
     END IF;
     CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
-    FOR own IN SELECT * FROM pg_proc WHERE proname ~ '^pg_(notify$|advisory_unlock)' AND oid < 16384 LOOP
-        name := format('%s(%s)', own.proname, oidvectortypes(own.proargtypes));
-        IF to_regprocedure('raftlog.' || name) IS NULL THEN
-            EXECUTE format('CREATE FUNCTION raftlog.%s RETURNS %s LANGUAGE sql AS $f$SELECT pg_catalog.%s(%s)$f$', name,
-                           own.prorettype::regtype, own.proname, (ARRAY['', '$1', '$1, $2'])[own.pronargs + 1]);
-        END IF;
-    END LOOP;
+    IF to_regprocedure('raftlog.pg_notify(text, text)') IS NULL THEN
+        CREATE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE sql
+        AS 'SELECT pg_catalog.pg_notify($1, $2)';
+    END IF;
     FOREACH name IN ARRAY ARRAY['raftlog.capture()', 'raftlog.capture_truncate()', 'raftlog.watch()'] LOOP
         IF to_regprocedure(name) IS NULL THEN
             EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,
@@ -123,7 +119,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
     Raises SnapshotError, OSError, and whatever `started` raises.
     """
     with _session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
-        connection.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        port_of(connections[alias]).begin_consistent(connection)
         started(_read_position(connection, alias))
         snapshot, size = _value(connection, "pg_export_snapshot()"), _value(connection, _SIZE)
         with path.open("ab") as file:
@@ -149,11 +145,12 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
     connections[alias].close()
     what = _failure(path, header, f"could not be installed into DATABASES[{alias!r}]")
     with _session(alias, what) as connection, port.unblocking(connection):
+        port.end_transactions(connection)
         position, renamed = _restore(connection, alias, path, header, on_progress)
         for name in renamed:
             connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
         extension_tables.drop_others(connection, header.rows)
-        connection.execute("SELECT setval('raftlog.newest', %s)", (position.index,))
+        port.note_replaced(connection)
         connection.execute("COMMIT")
     with port.applying():  # completes the schema `raftlog`, and grants what the new tables need
         pass

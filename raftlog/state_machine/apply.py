@@ -86,6 +86,7 @@ class DatabaseStateMachine:
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
         # Called with each statement that should run in the background. The node sets it once, before apply starts.
         self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
+        self.on_queued: Callable[[], None] = lambda: None  # likewise, called after commands were queued
         # Work that needs the database to itself and changes no rows. Any thread may append some.
         self.chores: deque[Callable[[], None]] = deque()
         self._commands = commands
@@ -306,6 +307,8 @@ class DatabaseStateMachine:
                 extra=log_fields("apply_resumed", index=run.applied.index),
             )
             self.healthy, self.last_error = True, ""
+        if run.has_queued:
+            self.on_queued()
         after_commit(run, self.is_leader)
         if isinstance(run.cut, ApplyStopped):
             raise run.cut

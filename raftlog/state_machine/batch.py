@@ -50,7 +50,8 @@ class Run:
     """The effects of one transaction, kept until it commits. A Dispatcher fills it in; a rollback discards it."""
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE) -> None:
-        self.mode = mode
+        self.mode, self.cursor = mode, cursor
+        self.has_queued = False  # whether an entry has queued a command
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
         self.before = applied  # the log position when the transaction began

@@ -46,6 +46,12 @@ def _unless_in_command(end: Callable[[Any], None], owner: object) -> None:
     end(owner)
 
 
+def refuse_in_commands(owner: object, name: str) -> None:
+    """Make a method of this connection, which would end the transaction, raise an error if a command calls it."""
+    if hasattr(owner, "__dict__"):  # attributes can't be set on a driver class written in C
+        setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
+
+
 class ApplyConnection:
     """Wraps the creating thread's `connections[alias]`. Only that thread uses it, so it needs no lock."""
 
@@ -75,8 +81,7 @@ class ApplyConnection:
         self.connection.ensure_connection()
         raw, ends = self.connection.connection, ["close"] if self.port.captures else ["close", "commit", "rollback"]
         for owner, name in ((self.connection, "close"), *((raw, end) for end in ends)):
-            if hasattr(owner, "__dict__"):  # attributes can't be set on a driver class written in C
-                setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
+            refuse_in_commands(owner, name)
         vars(self.connection).pop("pg_version", None)  # Django caches it across connections
         self.release = f"{self.connection.display_name} {'.'.join(map(str, self.connection.get_database_version()))}"
         if self.connection.vendor == "sqlite":
@@ -109,6 +114,8 @@ class ApplyConnection:
         """
         self.failure = None
         kinds = {payload[0] for payload in payloads}
+        if self.transactions.queues_commands:
+            kinds.discard(COMMAND)
         short = self.transactions.short_transaction(mode) if mode is not Mode.ALONE and kinds <= SHORT else None
         self._is_short = short is not None
         if short is not None:

@@ -34,6 +34,7 @@ from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, Unknow
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
 from raftlog.state_machine import features
 from raftlog.state_machine.batch import Entry, Run, entries
+from raftlog.state_machine.commands import queued
 from raftlog.state_machine.commands.call import find_command, judge
 from raftlog.state_machine.commands.call import run as run_command
 from raftlog.state_machine.commands.context import CommandContext, applying
@@ -44,10 +45,15 @@ from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.metadata.sessions import Result
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Unexplained, encode_apply_result
+from raftlog.state_machine.transactions.write_set import CommandResult
 
 REBUILD_ADVICE: Final = (
     "Run `manage.py raft repair --database` on this host and restart the node, which then rebuilds the database"
 )
+
+
+class _Queued(Exception):
+    """Keeps a session from recording a result for a command that has not run yet."""
 
 
 class Rejection(NamedTuple):
@@ -91,10 +97,14 @@ class Dispatcher:
 
     def _run_entry(self, entry: Entry) -> None:
         kind, run = entry.payload[0], self._run
-        if kind == COMMAND or kind in WRITE_SET_KINDS:
+        if kind == COMMAND and self._database.transactions.queues_commands:
+            self._queue_command(entry)
+        elif kind == COMMAND or kind in WRITE_SET_KINDS:
             header = client_header(entry.payload)
             first_time = partial(self._run_proposal, entry, header)
             run.outcomes.append(Outcome(entry.payload[KEY], *run.sessions.once(header, entry.log_time, first_time)))
+            if (ended := self._database.transactions.take_command_result()) is not None:
+                self._end_command(entry, ended)
         elif kind == OPEN_SESSION:
             run.outcomes.append(Outcome(entry.payload[KEY], *self._open_session(entry)))
         elif kind == CONFIGURATION:
@@ -108,6 +118,27 @@ class Dispatcher:
                 f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
                 "version that the other hosts run and restart the node"
             )
+
+    def _queue_command(self, entry: Entry) -> None:
+        """The caller gets an outcome now only if the command has ended already, or its session refuses it."""
+        run = self._run
+
+        def queue() -> Result:
+            queued.add(run.cursor, entry)
+            run.has_queued = True
+            raise _Queued
+
+        with contextlib.suppress(_Queued):
+            result = run.sessions.once(client_header(entry.payload), entry.log_time, queue)
+            run.outcomes.append(Outcome(entry.payload[KEY], *result))
+
+    def _end_command(self, entry: Entry, ended: CommandResult) -> None:
+        """The command has taken effect, so its caller gets the result even if the session no longer stores it."""
+        run, result = self._run, Result(ended.status, ended.at, ended.result)
+        run.sessions.once(client_header(ended.header), entry.log_time, lambda: result)
+        run.outcomes.append(Outcome(ended.header[KEY], *result))
+        if run.changes and run.changes[-1].index == entry.index:
+            run.changes[-1].command = ended.name
 
     def _open_session(self, entry: Entry) -> Result:
         run = self._run
@@ -172,7 +203,9 @@ class Dispatcher:
         result = Result(status, entry.index, encode_apply_result(apply_result))
         if entry.payload[0] == SCHEMA or self._database.transactions.has_replayed():
             self._run.statement_index = entry.index
-        if cause is not None and status == FAILED:
+        # The primary has committed such rows, and may have acknowledged them, so not even a majority may reject them.
+        is_final = self._database.transactions.queues_commands and self._run.statement_index != entry.index
+        if cause is not None and status == FAILED and not (is_final and cause.is_refusal and self._watch.has_peers()):
             self._hold_until_confirmed(entry, result, cause)
         elif cause is not None and self._watch.has_peers():
             raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.reason}; this node pulls a snapshot")
@@ -180,7 +213,6 @@ class Dispatcher:
 
     def _run_command(self, entry: Entry) -> Result:
         database, mode, rejection = self._database, self._run.mode, self._rejection
-        database.transactions.before_command()
         command, body = find_command(self._commands, entry)
         context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
         applying.command, cause = context, None

@@ -17,7 +17,7 @@ from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.transactions.certify import ApplyResult, Unexplained
 from raftlog.state_machine.transactions.fingerprint import Unhashed
-from raftlog.state_machine.transactions.write_set import UpkeepStatement
+from raftlog.state_machine.transactions.write_set import CommandResult, UpkeepStatement
 
 
 class Mode(enum.Enum):
@@ -46,6 +46,9 @@ class TransactionPort:
     Called by the connection's thread, inside an apply transaction.
     """
 
+    # Whether a command's entry only queues it, for the primary to run (rule: queued commands).
+    queues_commands = False
+
     def waits_for(self) -> str:
         """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
         return ""
@@ -57,8 +60,9 @@ class TransactionPort:
         """
         return None
 
-    def before_command(self) -> None:
-        """Raise RetryBatch if a command cannot share the transaction with the entries so far."""
+    def take_command_result(self) -> CommandResult | None:
+        """Return and clear the result of the queued command whose changes the last entry has applied."""
+        return None
 
     def end_short_transactions(self) -> None:
         """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
@@ -143,6 +147,16 @@ class BackendPort:
     def unblocking(self, raw: Any) -> AbstractContextManager[None]:
         """Within this context, application transactions that block the driver connection `raw` are cancelled."""
         return contextlib.nullcontext()
+
+    def begin_consistent(self, raw: Any) -> None:
+        """PostgreSQL: begin a read-only transaction on `raw` whose rows are exactly those of its applied index."""
+        raw.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+
+    def end_transactions(self, raw: Any) -> None:
+        """PostgreSQL: if this server was the primary, roll back its transactions before a snapshot is installed."""
+
+    def note_replaced(self, raw: Any) -> None:
+        """PostgreSQL: called in the transaction that installs a snapshot, before it commits."""
 
     def direct_parameters(self) -> dict[str, Any]:
         """Return the connection parameters that replace those of DATABASES to bypass a pooler."""

@@ -27,7 +27,6 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
-from raftlog.runtime.lock_messages import LockReply, LockRequest
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome
 from raftlog.state_machine.batch import Entry, Run, after_commit
 from raftlog.state_machine.commands import codec
@@ -188,9 +187,6 @@ class Inline:
 
     def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys:
         return DrawnKeys(draw.counter + 1, TERM)
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        raise NotProposed("locks cannot be requested inline: use the fixture raft_cluster")
 
     def release_write_lock(self, key: bytes) -> None:
         """Do nothing, because nothing competes for the lock in a test."""

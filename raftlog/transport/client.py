@@ -32,7 +32,6 @@ from raftlog.consensus.entries import KEY
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
-from raftlog.runtime.lock_messages import LEASE, LockReply, LockRequest
 from raftlog.runtime.ports import (
     LONG_ENTRY,
     NOT_PROPOSED,
@@ -245,10 +244,6 @@ class NodeClient:
         """See ports.Proposer. Raises RequestFailed too."""
         answer = self.request("draw_keys", {"draw": draw, "timeout": timeout}, timeout + GRACE, waits=True)
         return None if answer is None else msgspec.convert(answer, DrawnKeys)
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        """See ports.Proposer. Raises RequestFailed too."""
-        return msgspec.convert(self.request("locks", {"request": request}, LEASE), LockReply)
 
     def release_write_lock(self, key: bytes) -> None:
         self.tell("release_write_lock", {"key": key})

@@ -21,7 +21,6 @@ class Propose(msgspec.Struct, array_like=True, frozen=True, tag="p"):
     request_id: int
     timeout: float
     payloads: list[bytes]
-    is_resent: bool = False  # whether it has been sent over an earlier connection
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):

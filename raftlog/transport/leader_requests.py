@@ -15,7 +15,6 @@ import msgspec
 
 from raftlog.consensus.entries import KEY
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.lock_messages import LockRequest
 from raftlog.runtime.ports import Claim, Draw
 from raftlog.transport.service import DeferredRequest
 
@@ -36,7 +35,6 @@ class LeaderRequests:
             "take_write_lock": self.claim,
             "renew_write_lock": self.claim,
             "release_write_lock": self.release,
-            "locks": self.locks,
             "draw_keys": self.draw,
         }
 
@@ -53,17 +51,11 @@ class LeaderRequests:
         self._state.release_write_lock(bytes(arguments["key"]))
         done(None)
 
-    def locks(self, client: object, arguments: dict[str, Any], done: Done) -> None:
-        self._state.request_locks(msgspec.convert(arguments["request"], LockRequest), done, client)
-
     def draw(self, client: object, arguments: dict[str, Any], done: Done) -> None:
         self._state.draw_keys(msgspec.convert(arguments["draw"], Draw), float(arguments["timeout"]), done)
 
     def client_gone(self, client: object) -> None:
         """Release the locks of a client whose connection has ended."""
-        state = self._state
-        if state.locks.owners and not state.stopping:  # otherwise it reclaims them from the next node
-            state.call_locked(lambda raft, now: state.locks.client_gone(client, now))
         with self._lock:
             keys = self._keys.pop(client, set()).difference(*self._keys.values())  # it may have reconnected
         for key in keys:

@@ -42,7 +42,6 @@ logger = logging.getLogger("raftlog.transport")
 MAX_REQUESTS: Final = 64  # unanswered requests per client
 # These are accepted beyond MAX_REQUESTS, because the holder of a lock must not queue behind those who wait for it.
 NEVER_REFUSED: Final = ("renew_write_lock", "release_write_lock")
-MAX_LOCK_REQUESTS: Final = 16_384  # these are counted separately: each database connection of a client may have one
 REQUEST_THREADS: Final = 4
 MAX_TIMEOUT: Final = 86_400.0  # the longest timeout of a proposal, in seconds
 
@@ -163,30 +162,25 @@ class ClientService(Outbox):
         self.pid = 0  # the client's process, if it is on this host
         self._proposals = self._requests = 0  # received; only the service thread changes these
         self._proposals_ended = self._requests_ended = 0  # answered; only take() changes these
-        self._lock_requests: set[int] = set()  # unanswered; each change is a single operation
 
     def serve(self, messages: Sequence[ClientMessage]) -> None:
         """Handle messages on the service thread. Raises FrameRefused."""
         proposals: list[Proposal] = []
-        resent: list[bytes] = []
         for message in messages:
             if type(message) is Propose:
                 proposals += self._admit(message)
-                resent += [payload[KEY] for payload in message.payloads if message.is_resent]
             elif type(message) is Request:
                 self._request(message)
             else:
                 raise FrameRefused(f"a client must not send {type(message).__name__}", BAD_FRAME)
         if proposals:
-            self.inbound.service.propose_here(proposals, resent)
+            self.inbound.service.propose_here(proposals)
 
     def take(self) -> list[Any]:
         messages = super().take()
         for message in messages:
             if type(message) is Outcomes:
                 self._proposals_ended += len(message.outcomes)
-            elif message.request_id in self._lock_requests:
-                self._lock_requests.discard(message.request_id)
             else:
                 self._requests_ended += 1
         return messages
@@ -225,12 +219,8 @@ class ClientService(Outbox):
 
     def _request(self, message: Request) -> None:
         inbound, request_id = self.inbound, message.request_id
-        if message.name == "locks" and len(self._lock_requests) < MAX_LOCK_REQUESTS:
-            self._lock_requests.add(request_id)
-            waiting = 0
-        else:
-            self._requests += 1
-            waiting = self._requests - self._requests_ended
+        self._requests += 1
+        waiting = self._requests - self._requests_ended
         if waiting > 2 * MAX_REQUESTS:
             raise FrameRefused(f"{waiting} requests are pending, the limit is {MAX_REQUESTS}", OVERLOADED)
         if waiting > MAX_REQUESTS and message.name not in NEVER_REFUSED:

@@ -114,8 +114,6 @@ def test_a_transaction_that_alters_a_table_may_create_rows_in_it(cluster):
     other.catch_up()
     Thing.objects.using(other.name).create(name="of the other host")
     cluster.assert_equal()
-    if cluster.vendor == "postgresql":  # the transaction and its reservation of keys may wait for each other
-        one.replica.connection.execute("SET lock_timeout = '1s'")
     with transaction.atomic(one.name):
         one.run("ALTER TABLE altered_thing ADD COLUMN rank integer")
         made = [things.create(name="after").pk for _ in range(2)]

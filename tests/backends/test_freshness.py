@@ -75,7 +75,7 @@ def test_only_the_first_statement_of_a_unit_of_work_waits(node):
     with transaction.atomic():
         read_twice()
     read_twice()
-    assert node.reads == 3
+    assert node.reads == (3 if connection.vendor == "sqlite" else 4)  # the primary may have been ahead of this host
 
 
 def test_a_request_and_its_transaction_share_a_confirmation(node):
@@ -94,6 +94,7 @@ def test_a_granted_write_lock_counts_as_a_confirmation(node):
     assert (bool(node.write_locks), node.reads) == (True, 0)
 
 
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
 def test_an_optimistic_transaction_that_starts_with_a_write_sees_earlier_commits(node):
     def commit_elsewhere():
         with ThreadPoolExecutor() as pool:
@@ -117,6 +118,7 @@ def test_any_other_read_is_at_most_a_second_old(node, now):
         Note.objects.count()
 
 
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
 def test_a_transaction_keeps_its_snapshot_without_a_leader(node, now):
     with transaction.atomic():
         Note.objects.count()
@@ -148,6 +150,7 @@ def test_an_unfinished_query_does_not_make_a_transaction_stale(node):
     assert [note.text for note in notes] == list("1234")
 
 
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
 def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(node, now):
     node.confirms = lambda: NO_LEADER
     now[0] += 5
@@ -166,6 +169,7 @@ def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(no
 
 
 @override_settings(RAFTLOG={"MAX_STALENESS": math.inf})
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
 def test_a_site_can_prefer_local_reads(node):
     node.unavailable = True
     close_old_connections()
@@ -243,3 +247,13 @@ def test_the_cluster_pages_find_their_user_without_a_leader(node):
     node.confirms = lambda: NO_LEADER
     close_old_connections()
     assert page(request).content == b"0"
+
+
+@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+def test_on_postgresql_max_staleness_applies_only_outside_transactions(node, now):
+    node.confirms = lambda: NO_LEADER
+    now[0] += 5
+    with raftlog.max_staleness(30):
+        read_twice()
+        with pytest.raises(raftlog.ReadNotConfirmed), transaction.atomic():
+            read_twice()

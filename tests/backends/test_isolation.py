@@ -1,8 +1,10 @@
 """The Hermitage table: which anomalies each isolation level allows (docs/reference/isolation.md is made from it).
 
-T1 runs on one host, and T2 on another, both from the same state. The log decides at the commit.
+T1 runs on one host, and T2 on another, both from the same state. On SQLite the log decides at the commit. On
+PostgreSQL the primary's server decides: a write to a locked row waits, and fails if the other transaction commits.
 """
 
+import threading
 from contextlib import contextmanager
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 from raftlog.client.exceptions import TransactionConflict
 from tests.backends import postgresql
 from tests.backends.cluster import Cluster
+from tests.waiting import wait_until
 
 SERIALIZABLE, SNAPSHOT = "serializable", "snapshot"
 UPDATE = 'UPDATE "test" SET "value" = %s WHERE "test"."id" = %s'
@@ -21,7 +24,34 @@ class Session:
 
     def __init__(self, host):
         self.host = host
+        self.is_lost = False  # a statement has had a conflict
+        self._waiting = None  # the thread of a statement that waits for a row lock
         host.run("BEGIN")
+
+    def contend(self, step, *arguments):
+        """Begin a step on a row that another session has locked."""
+        connection = self.host.connection
+        if connection.vendor == "sqlite":
+            step(*arguments)
+            return
+        pid, raw = connection.connection.info.backend_pid, connection.connection
+        sql = (UPDATE, arguments[::-1]) if step == self.write else (f"{SELECT} FOR UPDATE", arguments)
+
+        def run():
+            try:
+                raw.cursor().execute(*sql)
+            except TransactionConflict:
+                self.is_lost = True
+
+        self._waiting = threading.Thread(target=run)
+        self._waiting.start()
+        server = self.host.replica.connection
+        wait_until(lambda: server.execute("SELECT pg_blocking_pids(%s)", [pid]).fetchone()[0], "the statement waits")
+
+    def _goes_on(self):
+        if self._waiting is not None:
+            self._waiting.join()
+        return not self.is_lost
 
     def read(self, number):
         return self.host.run(SELECT, number)[0][0]
@@ -35,7 +65,8 @@ class Session:
             return self.read(number)
 
     def write(self, number, value):
-        assert self.host.run(UPDATE, value, number) == 1
+        if self._goes_on():
+            assert self.host.run(UPDATE, value, number) == 1
 
     def select(self, where):
         return self.host.run(f"SELECT id FROM test WHERE {where}")
@@ -45,13 +76,16 @@ class Session:
 
     def commits(self):
         """Commit. Returns whether it succeeded."""
+        if not self._goes_on():
+            self.abort()
+            return False
         try:
             self.host.connection.commit()
         except TransactionConflict:
             self.host.connection.rollback()
             return False
         for host in self.host.cluster.hosts:
-            if not host.holds_locks:  # a real host's apply thread would wait for the lock
+            if not getattr(host, "holds_locks", False):  # a real host's apply thread would wait for the lock
                 host.catch_up()
         return True
 
@@ -94,7 +128,7 @@ def sessions(make_cluster, django_db_blocker):
 def test_g0_write_cycles_never(sessions):
     one, two, three = sessions
     one.write(1, 11)
-    two.write(1, 12)
+    two.contend(two.write, 1, 12)
     one.write(2, 21)
     assert one.commits()
     two.write(2, 22)
@@ -135,7 +169,7 @@ def test_otv_observed_transaction_vanishes_never(sessions):
     one, two, three = sessions
     one.write(1, 11)
     one.write(2, 19)
-    two.write(1, 12)
+    two.contend(two.write, 1, 12)
     assert one.commits()
     assert three.read(1) == 11
     two.write(2, 18)
@@ -157,7 +191,7 @@ def test_p4_lost_update_never(sessions):
     one, two, _ = sessions
     assert one.read(1) == two.read(1) == 10
     one.write(1, 11)
-    two.write(1, 11)
+    two.contend(two.write, 1, 11)
     assert one.commits()
     assert not two.commits()
 
@@ -185,11 +219,15 @@ def test_g2_item_write_skew_under_snapshot_only(sessions, level):
 
 def test_g2_item_write_skew_is_prevented_by_select_for_update(sessions):
     one, two, _ = sessions
-    for session in (one, two):
-        assert (session.read_to_write(1), session.read_to_write(2)) == (10, 20)
+    assert (one.read_to_write(1), one.read_to_write(2)) == (10, 20)
+    two.contend(two.read_to_write, 1)
     one.write(1, 11)
-    two.write(2, 21)
+    is_waiting = two.host.connection.vendor == "postgresql"
+    if not is_waiting:
+        two.write(2, 21)
     assert one.commits()
+    if is_waiting:
+        two.write(2, 21)
     assert not two.commits()
 
 

@@ -12,11 +12,11 @@ from raftlog.client.exceptions import TransactionConflict, TransactionTooLarge
 from raftlog.state_machine.metadata.changes import TABLE, Group
 from raftlog.state_machine.transactions import fragments
 from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.write_set import HAS_REPLAYS, decode_write_set
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 from tests.backends.conftest import Database
+from tests.backends.postgresql import roll_back_prepared
 from tests.backends.sizes import low_thresholds
 
 ROWS = 12
@@ -198,8 +198,11 @@ def test_the_change_feed_names_the_table_of_a_large_statement(cluster):
     "write", ["UPDATE owner SET name = 'other' WHERE id = 1", "DELETE FROM thing WHERE id = 1"], ids=["read", "written"]
 )
 def test_a_large_statement_conflicts_with_a_write_to_any_of_its_tables(cluster, write):
-    """These hosts take no locks, as if the leader had lost them."""
+    """On SQLite these hosts take no locks, as if the leader had lost them."""
     cluster.other.run(write)
+    if cluster.one.connection.vendor == "postgresql":  # it runs on the primary, which has that write
+        assert cluster.things.filter(owner__name__startswith="owner").update(weight=1) < ROWS
+        return
     with pytest.raises(TransactionConflict), transaction.atomic(cluster.one.name):
         cluster.things.filter(owner__name__startswith="owner").update(weight=1)
     assert not cluster.things.filter(weight=1).exists()
@@ -255,6 +258,8 @@ def test_an_origin_that_dies_between_any_two_fragments_leaves_no_rows(cluster, m
             import_things(cluster)
             break
         assert cluster.things.count() == ROWS
+        if cluster.one.connection.vendor == "postgresql":  # as its node does
+            roll_back_prepared(cluster.one.replica.connection)
     monkeypatch.undo()
     assert sent > 5
     assert cluster.things.count() == ROWS + 39
@@ -267,14 +272,15 @@ def test_an_origin_that_dies_between_any_two_fragments_leaves_no_rows(cluster, m
 def test_a_host_that_dies_at_any_step_of_a_large_transaction_applies_it_whole_afterwards(cluster, monkeypatch):
     import_things(cluster)
     cluster.other.catch_up(len(cluster.entries) - 1)
-    bound = TransactionEntry._bound_memory
+    entry_class, name = applier_of(cluster.other).entry_class, "_bound_memory" if cluster.is_sqlite else "_step"
+    method = getattr(entry_class, name)
 
-    def dying(entry):
+    def dying(*arguments):
         if not next(left):
             raise Crash
-        bound(entry)
+        method(*arguments)
 
-    monkeypatch.setattr(TransactionEntry, "_bound_memory", dying)
+    monkeypatch.setattr(entry_class, name, dying)
     for steps in range(100):
         left = iter(range(steps, -1, -1))
         with contextlib.suppress(Crash):
@@ -286,6 +292,8 @@ def test_a_host_that_dies_at_any_step_of_a_large_transaction_applies_it_whole_af
 
 
 def test_a_large_transaction_that_conflicts_in_a_late_part_leaves_nothing(cluster):
+    if not cluster.is_sqlite:
+        pytest.skip("the primary has the other write, so there is no conflict")
     cluster.other.run("UPDATE thing SET text = 'other' WHERE id = 1")
     with pytest.raises(TransactionConflict):
         import_things(cluster)

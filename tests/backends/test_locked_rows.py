@@ -1,7 +1,10 @@
-"""Transactions on two hosts may lock the same rows with select_for_update(). Only one of them commits."""
+"""Transactions on two hosts may lock the same rows with select_for_update(). Only one of them commits.
+
+On PostgreSQL the second does not get the lock.
+"""
 
 import pytest
-from django.db import models, transaction
+from django.db import OperationalError, models, transaction
 
 from raftlog.client.exceptions import TransactionConflict
 from tests.backends import cluster as sqlite
@@ -55,6 +58,7 @@ def lock_by_floor(host):
     list(Room.objects.using(host.name).select_for_update().filter(floor=1))
 
 
+@pytest.mark.parametrize("make_hosts", ["sqlite3"], indirect=True)
 @pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
 def test_two_hosts_that_lock_the_same_never_both_book(make_hosts, isolation):
     """Each locks the red room, sees no booking, and books. The second host commits first, so the first host fails."""
@@ -71,6 +75,21 @@ def test_two_hosts_that_lock_the_same_never_both_book(make_hosts, isolation):
             first.run("INSERT INTO booking VALUES (%s, %s)", f"first {number}", number)
         first.catch_up()
         assert first.run("SELECT who FROM booking WHERE room = %s", number) == [(f"second {number}",)]
+
+
+@pytest.mark.parametrize("make_hosts", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
+def test_a_row_that_one_host_has_locked_is_locked_for_the_other(make_hosts, isolation):
+    first, second = make_hosts(isolation)
+    second.run("SET lock_timeout = 50")
+    ways = ((lock_by_key, lock_by_key), (lock_by_key, lock_by_floor), (lock_by_floor, lock_by_key))
+    for lock_on_first, lock_on_second in ways:
+        with transaction.atomic(first.name):
+            lock_on_first(first)
+            with pytest.raises(OperationalError, match="lock timeout"), transaction.atomic(second.name):
+                lock_on_second(second)
+        with transaction.atomic(second.name):
+            lock_on_second(second)
 
 
 def test_what_was_only_read_under_snapshot_isolation_conflicts_with_nothing(make_hosts):

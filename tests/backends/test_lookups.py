@@ -7,12 +7,12 @@ from itertools import count
 from uuid import UUID
 
 import pytest
-from django.db import connections, transaction
+from django.db import transaction
 from django.db.models import Count, Exists, Max, OuterRef, Q
 
 from raftlog.backends.lookups import MAX_FOLLOWED
 from raftlog.client.exceptions import TransactionConflict
-from tests.backends.tickets import ENGINES, Doc, Link, Note, Person, Seat, Tag, Team, Ticket, race, two_hosts
+from tests.backends.tickets import Doc, Link, Note, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
 fresh = count(100)
 
@@ -27,7 +27,7 @@ def fill(db):
         Ticket.objects.using(db).create(id=n, user_id=n, team_id=1, number=n, slug=f"s{n}", token=UUID(int=n))
 
 
-@pytest.fixture(params=ENGINES)
+@pytest.fixture(params=["sqlite3"])
 def engine(request):
     return request.param
 
@@ -235,81 +235,6 @@ def test_a_lookup_conflicts_with_the_removal_of_its_index(hosts):
 
     assert race(hosts, work, grow_older) == (True, False)
     assert race(hosts, work, write) == (False, True)
-
-
-on_postgresql = pytest.mark.parametrize("engine", ["postgresql"])
-
-
-@on_postgresql
-def test_a_lookup_conflicts_with_the_removal_of_its_foreign_key(hosts):
-    hosts[0].run("CREATE TABLE ages (age integer PRIMARY KEY)")
-    hosts[0].run("INSERT INTO ages SELECT generate_series(0, 99)")
-    hosts[0].run("ALTER TABLE desk_person ADD FOREIGN KEY (age) REFERENCES ages")
-
-    def work(db):
-        return Person.objects.using(db).filter(age=7).count()
-
-    def write(db):
-        hosts[1].run("DROP TABLE ages CASCADE")
-        Person.objects.using(db).filter(pk=1).update(age=7)
-
-    assert race(hosts, work, lambda db: Person.objects.using(db).filter(pk=1).update(age=3)) == (True, False)
-    assert race(hosts, work, write) == (False, True)
-
-
-@on_postgresql
-def test_an_index_that_only_one_host_has_writes_no_versions(hosts):
-    """The fixture compares the hosts' versions. The index is there when the applier reads the table's schema again."""
-    node = hosts[0].replica
-    node.connection.execute("CREATE INDEX by_hand ON desk_person (age)")
-    node.applier.schema.forget()
-    grow_older(hosts[0].name)
-    node.connection.execute("DROP INDEX by_hand")
-
-
-@on_postgresql
-def test_a_join_is_not_followed_through_another_schema_s_table_of_the_same_name(hosts):
-    hosts[0].run("CREATE SCHEMA tenant; CREATE TABLE tenant.desk_ticket (LIKE desk_ticket INCLUDING ALL)")
-    hosts[0].run("INSERT INTO tenant.desk_ticket SELECT * FROM desk_ticket")
-    Ticket.objects.using(hosts[0].name).filter(pk=1).update(user=2)
-
-    def work(db):
-        connections[db].cursor().execute("SET LOCAL search_path = tenant, public")
-        return age_of_user(db)
-
-    assert race(hosts, work, grow_older) == (False, True)
-
-
-@on_postgresql
-def test_what_a_trigger_searched_counts_although_its_table_was_also_read_by_key(hosts):
-    hosts[0].run(
-        "CREATE FUNCTION reset() RETURNS trigger LANGUAGE plpgsql AS "
-        "'BEGIN UPDATE desk_person SET age = 0 WHERE age > 0; RETURN NEW; END';"
-        "CREATE TRIGGER on_tag AFTER INSERT ON desk_tag FOR EACH ROW EXECUTE FUNCTION reset()"
-    )
-
-    def work(db):
-        Person.objects.using(db).filter(pk=2).update(age=0)
-        Tag.objects.using(db).create(id=3)
-
-    assert not race(hosts, work, grow_older)[0]
-
-
-@on_postgresql
-def test_what_a_policy_searched_counts_although_its_table_was_also_read_by_key(hosts):
-    hosts[0].run(
-        "ALTER TABLE desk_tag ENABLE ROW LEVEL SECURITY;"
-        "CREATE POLICY while_young ON desk_tag USING (NOT EXISTS (SELECT FROM desk_person WHERE age > 0))"
-    )
-
-    def work(db):
-        Person.objects.using(db).get(pk=2)
-        connections[db].cursor().execute("SET LOCAL ROLE pg_read_all_data")
-        seen = Tag.objects.using(db).count()
-        connections[db].cursor().execute("SET LOCAL ROLE NONE")
-        return seen
-
-    assert race(hosts, work, grow_older) == (False, True)
 
 
 def test_under_snapshot_isolation_a_lock_by_value_conflicts_with_one_by_key(engine, tmp_path, django_db_blocker):

@@ -239,10 +239,9 @@ def outcomes(hosts, seed):
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
 @pytest.mark.parametrize("seed", seeds(SEEDS))
-def test_no_conflict_is_missed(engine, seed, tmp_path, django_db_blocker):
-    with django_db_blocker.unblock(), two_hosts(engine, tmp_path) as hosts:
+def test_no_conflict_is_missed(seed, tmp_path, django_db_blocker):
+    with django_db_blocker.unblock(), two_hosts("sqlite3", tmp_path) as hosts:
         found = list(outcomes(hosts, seed))
     assert (True, True) not in found, f"race {found.index((True, True))}"
     assert found.count((False, True)) > RACES // 20

@@ -26,7 +26,7 @@ from raftlog.storage.raft_log import load_raft_log
 from tests.backends import postgresql
 from tests.state_machine.conftest import default_database, make_tables
 from tests.state_machine.log import batch, opened
-from tests.state_machine.warehouse import commands
+from tests.state_machine.primary import add_item
 from tests.state_machine.warehouse.models import Item
 
 
@@ -76,7 +76,7 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
         writer = opened()
         writer.payloads.clear()
         writer.open()
-        writer.add(commands.add_item, name="four")
+        add_item(writer, "four")
         machine.apply(batch(writer.payloads, 2))
         machine.close()
         with local_reads():  # no node runs

@@ -28,7 +28,7 @@ from raftlog.storage.raft_log import load_raft_log
 from tests.backends import postgresql
 from tests.backup.test_schedule import Service
 from tests.state_machine.log import CLUSTER, START, apply_all, batch, opened
-from tests.state_machine.warehouse import commands
+from tests.state_machine.primary import add_item
 from tests.state_machine.warehouse.models import Item
 from tests.storage.memory import MemoryLog
 
@@ -45,7 +45,7 @@ def backup(replicated, tmp_path):
     """(path, later entries). The backup was made at entry 4, and has one item. The later entries add two more."""
     machine, log = DatabaseStateMachine("default"), opened()
     for name in ("in the backup", "archived", "too late"):
-        log.add(commands.add_item, name=name)
+        add_item(log, name)
     apply_all(machine, log.payloads[:4])
     path = tmp_path / "backup"
     header = back_up_to_file(

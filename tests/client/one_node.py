@@ -11,6 +11,7 @@ from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, use_log
 from tests.state_machine.conftest import default_database
 from tests.state_machine.node import OneNode
+from tests.state_machine.primary import queues_commands
 
 
 def sqlite_settings(folder):
@@ -22,13 +23,15 @@ def sqlite_settings(folder):
 
 
 @contextlib.contextmanager
-def one_node(settings, *models):
+def one_node(settings, *models, **options):
     """Make the tables of these models, and yield the node."""
     use_log("default", NodeLog())
     with default_database(settings):
-        made = OneNode()
+        made = OneNode(**options)
         propose.set_proposer_factory(lambda: made)
         try:
+            if queues_commands():
+                made.become_primary()
             with connections["default"].schema_editor() as editor:
                 for model in models:
                     editor.create_model(model)

@@ -219,6 +219,8 @@ def test_the_decorator_calls_the_function_once_for_each_key(hosts):
 def test_the_decorator_runs_the_function_again_after_a_conflict(hosts, monkeypatch):
     things(hosts.here).create(name="hot", rank=0)
     hosts.all[1].catch_up()
+    if hosts.here.connection.vendor == "postgresql":  # at READ COMMITTED, the later write wins
+        hosts.here.run("SET default_transaction_isolation = 'repeatable read'")
     calls = []
 
     @raftlog.idempotent("k")

@@ -5,6 +5,7 @@ The tests use one real state machine, without Raft.
 
 import sqlite3
 import threading
+from unittest.mock import Mock
 
 import pytest
 from django.db import IntegrityError, connections, models, transaction
@@ -16,14 +17,14 @@ from raftlog.client.command import command
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import (
     DatabaseMissing,
+    ReadNotConfirmed,
     TransactionConflict,
     TransactionNotProposed,
     TransactionOutcomeUnknown,
 )
 from raftlog.client.node_log import NodeLog, log_for
-from raftlog.consensus.entries import RESERVE
+from raftlog.client.read_rounds import current_rounds
 from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.write_set import Reserve
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
 
@@ -176,14 +177,29 @@ def test_a_commit_that_the_node_refuses_raises_an_error_with_the_reason(node):
 
 
 def test_an_insert_that_gets_no_keys_was_not_proposed(node):
-    """The outcome of a reservation would be "applied", although the row does not exist."""
-    node.answer_unknown = lambda payloads: any(payload[0] == RESERVE for payload in payloads)
     node.draw_keys = lambda draw, timeout: None
-    with pytest.raises(TransactionNotProposed, match="there are no primary keys for good: no answer"):
-        log_for("default").reserve(Reserve("good", 1))
     with pytest.raises(TransactionNotProposed, match="keys for good: no leader"), Effects(), transaction.atomic():
         Good.objects.create(name="ale")
     assert not Good.objects.exists()
+
+
+def test_each_read_index_is_fresh_and_is_zero_without_other_hosts(node, monkeypatch):
+    log, answers = log_for("default"), [(7, ""), (9, ""), (0, "no leader")]
+    monkeypatch.setattr(node, "read", lambda timeout, done: done(*answers.pop(0)))
+    assert [log.read_index(), log.read_index()] == [7, 9]
+    with pytest.raises(ReadNotConfirmed, match="no leader"):
+        log.read_index()
+    monkeypatch.setattr(current_rounds(), "is_alone", lambda: True)
+    assert log.read_index() == 0
+
+
+def test_waking_the_node_sends_a_request_only_without_other_hosts(node, monkeypatch):
+    monkeypatch.setattr(node, "read", Mock(side_effect=lambda timeout, done: done(7, "")))
+    log_for("default").wake_node()
+    node.read.assert_not_called()
+    monkeypatch.setattr(current_rounds(), "is_alone", lambda: True)
+    log_for("default").wake_node()
+    node.read.assert_called_once()
 
 
 def test_the_writes_of_concurrent_threads_are_all_applied(node):

@@ -23,6 +23,7 @@ from raftlog.runtime import clock
 from tests.backends import postgresql
 from tests.client.one_node import one_node
 from tests.state_machine.conftest import default_database
+from tests.waiting import wait_until
 
 
 class Note(models.Model):
@@ -72,10 +73,12 @@ def node(tmp_path, django_db_blocker, engine):
 def test_a_linearizable_block_reads_everything_committed_before_it(node):
     with raftlog.linearizable():
         assert Note.objects.count() == 0
+    assert node.reads == 1
     add_note.propose(text="x")
+    node.reads = 0  # on PostgreSQL, the command's own transaction has asked too
     with raftlog.linearizable():
         assert Note.objects.get().text == "x"
-    assert node.reads == 2
+    assert node.reads == 1
 
 
 @pytest.mark.parametrize("engine", ["django.db.backends.sqlite3"], indirect=True)
@@ -158,6 +161,7 @@ def test_linearizable_is_refused_inside_a_command(node):
 
     HOOKS.append(hook)
     add_note.propose(text="look")
+    wait_until(lambda: seen, "the hook has run")  # on PostgreSQL, the caller does not wait for it
     assert "being applied" in seen[0]
 
 

@@ -23,10 +23,13 @@ from raftlog.consensus.entries import (
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
+    Abort,
     Addition,
+    Checksum,
     Deletes,
     Inserts,
-    Reserve,
+    Primary,
+    SequencePositions,
     Statement,
     Updates,
     WriteSet,
@@ -139,7 +142,10 @@ def test_other_kinds_of_entries_are_described_in_one_line():
         read_rows=[],
     )
     assert line_of(entry_of(client(SCHEMA, encode_write_set(schema)))) == "CREATE TABLE x (a)"
-    assert line_of(entry_of(client(RESERVE, reservation(Reserve("shop_item", 100))))) == "100 keys of shop_item"
+    assert line_of(entry_of(client(RESERVE, reservation(Checksum("shop_item", 1, b""))))) == "checksum shop_item"
+    schema.steps = [Primary("b", "host=b", 3), Abort("raftlog-7-f"), SequencePositions([("item_id_seq", 9, True)])]
+    line = line_of(entry_of(client(SCHEMA, encode_write_set(schema))))
+    assert line == "primary b; abort raftlog-7-f; counter of item_id_seq = 9"
     opening = client_payload(
         kind=OPEN_SESSION, session=bytes(16), sequence=0, acknowledged_below=0, body=b"gunicorn (process 7) on web-1"
     )

@@ -64,6 +64,16 @@ def test_the_report_names_the_leader_and_the_unreachable_member(config):
     assert "NodeUnavailable" in rows["c"]["error"]
 
 
+def test_the_report_names_the_newest_primary_even_without_a_leader(config):
+    assert module.collect(config, asking(status_of("a")))["primary"] is None
+    old, new = ({"node_id": name, "epoch": epoch, "address": f"host={name}"} for name, epoch in [("a", 2), ("b", 9)])
+    report = module.collect(config, asking(status_of("a", primary=old), c=status_of("c", primary=new)))
+    assert report["primary"] == new
+    console = Console(file=io.StringIO(), width=200)
+    console.print(module.rendered(report))
+    assert "b is the primary since entry 9: host=b" in console.file.getvalue()
+
+
 def test_a_host_of_the_settings_that_was_never_added_is_reported_even_if_it_is_down(config):
     members = {"a": ADDRESSES["a"], "b": ADDRESSES["b"]}
     voters = {"voters": ["a", "b"], "outgoing": [], "goal_voters": [], "learners": []}

@@ -13,7 +13,7 @@ from typing import Any, Final
 from raftlog.backends.postgresql import altering as postgresql_altering
 from raftlog.backends.postgresql import apply as postgresql_applier
 from raftlog.backends.postgresql import interceptor as postgresql_control
-from raftlog.backends.postgresql.context import Context
+from raftlog.backends.postgresql import settings as postgresql_settings
 from raftlog.backends.sqlite3 import altering as sqlite_altering
 from raftlog.backends.sqlite3 import entry as sqlite_entry
 from raftlog.backends.sqlite3 import pause
@@ -52,7 +52,7 @@ def put_back(name: str) -> Iterator[None]:
 
 @fault("settings-stay-behind", "a schema statement is applied without the settings under which it ran", postgresql=3)
 def _settings_stay_behind() -> list[Patch]:
-    return [(postgresql_control, "read_settings", lambda cursor, names: {})]
+    return [(postgresql_settings, "read", lambda cursor, names: {})]
 
 
 # On SQLite the authorizer notices the write all the same.
@@ -68,12 +68,12 @@ def _comment_hides_the_verb() -> list[Patch]:
 
 
 @fault(
-    "hosts-compute-values", "what a schema statement computes, each host computes by itself", sqlite3=4, postgresql=9
+    "hosts-compute-values", "what a schema statement computes, each host computes by itself", sqlite3=4, postgresql=49
 )
 def _hosts_compute_values() -> list[Patch]:
     return [
-        (module.Altering, "dry_run", lambda self, write_set, kept, *, applies_inline: APPLIED)
-        for module in (sqlite_altering, postgresql_altering)
+        (sqlite_altering.Altering, "dry_run", lambda self, write_set, kept, *, applies_inline: APPLIED),
+        (postgresql_altering.Altering, "_computes", lambda self, words: False),
     ]
 
 
@@ -84,11 +84,6 @@ def _triggers_fire_again() -> list[Patch]:
         (postgresql_applier, "_ENTER", enter),
         (sqlite_entry, "switch_triggers", lambda connection, *, on: None),
     ]
-
-
-@fault("context-is-forgotten", "what is set beside a transaction's statements ends with the proposal", postgresql=130)
-def _context_is_forgotten() -> list[Patch]:
-    return [(Context, "settings", lambda self: [])]
 
 
 @fault("paused-rows-are-not-seen", "a statement does not see what its transaction wrote before a pause", sqlite3=6)

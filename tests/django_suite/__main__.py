@@ -48,21 +48,12 @@ APPS = [
 PROCESS_APPS = ["basic", "get_or_create", "bulk_create", "update", "delete", "transactions", "custom_pk", "fixtures"]
 # Test -> the reason for its difference, which the documentation names.
 DIFFERS: dict[str, str] = {
-    "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction": "PostgreSQL: READ COMMITTED "
-    "lets a transaction go on that read of no row where another made one meanwhile: here a TransactionConflict",
     **dict.fromkeys(
         [
             "backends.postgresql.tests.Tests.test_connect_custom_cursor_factory",
             "backends.postgresql.tests.Tests.test_connect_server_side_binding",
         ],
         "it wants a certain class of cursors: here each statement passes by a cursor of raftlog's own",
-    ),
-    **dict.fromkeys(
-        [
-            "backends.postgresql.tests.Tests.test_connect_isolation_level",
-            "backends.postgresql.tests.Tests.test_connect_invalid_isolation_level",
-        ],
-        "OPTIONS['isolation_level'] is refused with words: the log decides what a transaction may see",
     ),
     "backends.base.test_creation.TestDbCreationTests.test_serialize_deprecation": "the warning names who has called "
     "create_test_db(): here this suite's wrapper around it",

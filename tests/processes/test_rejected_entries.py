@@ -28,9 +28,9 @@ TABLES = {
         "CREATE TABLE ungated (id integer PRIMARY KEY AUTOINCREMENT, name text)",
     ],
     "postgresql": [
-        # Only the connection that applies the log has synchronous_commit off.
+        # Only the connection that applies the log has synchronous_commit = local.
         f"""CREATE FUNCTION gate() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
-            IF current_setting('synchronous_commit') = 'off' THEN
+            IF current_setting('synchronous_commit') = 'local' THEN
                 WHILE {STATE} = '{WAITS}' LOOP PERFORM pg_sleep(0.02); END LOOP;
                 IF {STATE} = '{REJECTS}' THEN RAISE 'the gate is shut'; END IF;
             END IF;
@@ -128,12 +128,34 @@ def running(request, tmp_path_factory):
 @pytest.fixture
 def site(running):
     running.assert_in_sync()
+    if running.vendor == "postgresql":  # the primary does not apply its own rows, so it cannot reject them
+        running.cluster["a"].manage("raft", "transfer", "a")
     yield running
     running.set_gate("abc", OPEN)
 
 
+def skip_rows_on_postgresql(site, kind, kinds=("transaction", "command")):
+    if site.vendor == "postgresql" and kind in kinds:
+        pytest.skip("no host can reject what the primary has committed: see the test of that")
+
+
+@pytest.mark.parametrize(("kind", "names"), [("transaction", "c"), ("command", "bc")])
+def test_followers_that_reject_what_the_primary_has_committed_say_so_and_get_it_once_they_are_fixed(site, kind, names):
+    if site.vendor == "sqlite":
+        pytest.skip("SQLite has no primary")
+    assert site.write("a", kind, f"first_{kind}") == "ok"  # the primary's first command opens a session
+    site.assert_in_sync()
+    site.set_gate(names, REJECTS)
+    assert site.write("a", kind, f"committed_{kind}") == "ok"
+    site.cluster.wait_for(lambda found: REJECTION[site.vendor] in str(found["c"]), BOUND, "c reports the error")
+    site.set_gate(names, OPEN)
+    site.assert_in_sync()
+    assert site.has_row(f"committed_{kind}")
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_entry_that_all_hosts_reject_fails_for_its_caller(site, kind):
+    skip_rows_on_postgresql(site, kind, ("transaction", "command", "schema"))
     site.set_gate("abc", REJECTS)
     assert REJECTION[site.vendor] in site.write("a", kind, f"all_{kind}")
     for name in "abc":
@@ -144,6 +166,7 @@ def test_an_entry_that_all_hosts_reject_fails_for_its_caller(site, kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_host_that_alone_rejects_an_entry_is_named_and_catches_up_once_it_is_fixed(site, kind):
+    skip_rows_on_postgresql(site, kind)
     site.set_gate("c", REJECTS)
     assert site.write("a", kind, f"one_{kind}") == "ok"
     site.cluster.wait_for(lambda found: REJECTION[site.vendor] in str(found["c"]), BOUND, "c reports the error")
@@ -178,6 +201,7 @@ def test_a_caller_waits_beyond_its_time_limit_while_its_committed_entry_is_appli
 
 @pytest.mark.parametrize("kind", ["transaction", "command"])
 def test_an_acknowledged_write_that_the_majority_rejects_is_saved_and_reported(site, kind):
+    skip_rows_on_postgresql(site, kind)
     node, value = site.cluster["a"], f"lost_{kind}"
     site.set_gate("bc", REJECTS)
     assert site.write("a", kind, value) == "ok"

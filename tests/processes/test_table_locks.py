@@ -1,4 +1,4 @@
-"""Migrations on three PostgreSQL hosts while others write (rules: table locks, concurrent indexes, fresh reads)."""
+"""Migrations on three PostgreSQL hosts under the primary's locks (rules: concurrent indexes, fresh reads)."""
 
 import contextlib
 import select
@@ -6,7 +6,6 @@ import threading
 
 import pytest
 
-from raftlog.runtime.lock_modes import Lock, LockMode
 from tests.backends.postgresql import connect
 from tests.processes.shelf.holder import Application
 from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
@@ -36,10 +35,21 @@ class Site:
     def raw(self, node_id):
         return connect({**self.server[0], "NAME": f"{self.server[1]}_{node_id}"})
 
+    def primary(self):
+        leader = self.cluster.wait_for_leader(timeout=60)
+        wait_until(lambda: (self.cluster[leader].status()["primary"] or {}).get("node_id") == leader, "it takes over")
+        return leader
+
     def locked(self):
-        status = self.cluster[self.cluster.wait_for_leader(timeout=60)].status()
-        locks = [lock for holder in status["lock_table"]["holders"] for lock in holder["locks"]]
-        return {name for name in ("one", "two", "child") if Lock(name, "", LockMode.EXCLUSIVE).describe() in locks}
+        """The tables on which the primary's server holds back writes."""
+        with self.raw(self.primary()) as raw:
+            sql = (
+                "SELECT relname FROM pg_locks JOIN pg_class c ON c.oid = relation "
+                "JOIN pg_database d ON d.oid = database "
+                "WHERE datname = current_database() AND granted AND relname IN ('one', 'two', 'child') "
+                "AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')"
+            )
+            return {name for (name,) in raw.execute(sql)}
 
     def indexes(self, node_id):
         with self.raw(node_id) as raw:
@@ -105,7 +115,7 @@ def test_only_writes_to_a_locked_table_wait_and_they_outlast_the_proposal_timeou
     site.first["c"].send("INSERT INTO one VALUES (7, -1)")
     run(second["c"], "BEGIN")
     second["c"].send("UPDATE one SET n = n + 1")
-    second["b"].send("INSERT INTO child VALUES (1, 1)")  # applying it reads `one`, which host a cannot
+    second["b"].send("INSERT INTO child VALUES (1, 1)")  # its foreign key check reads `one`
     run(second["a"], "UPDATE two SET n = 1", "BEGIN", "UPDATE two SET n = n + 1", "COMMIT")
     waiting = [site.first["b"], site.first["c"], second["b"], second["c"]]
     assert is_waiting(waiting[0], TIMEOUT + 2)
@@ -117,17 +127,19 @@ def test_only_writes_to_a_locked_table_wait_and_they_outlast_the_proposal_timeou
     assert migration.run("SELECT one.n, two.n, extra FROM one, two WHERE one.id = 1") == [[2, 2, None]]
 
 
-def test_lock_timeout_limits_the_wait_and_migrations_exclude_each_other(site):
+def test_lock_timeout_limits_the_wait(site):
     migration, other = site.first["a"], site.first["b"]
     run(migration, "BEGIN", "CREATE INDEX ON one (n)")
     run(other, "SET lock_timeout = 200")
-    assert other.run("UPDATE one SET n = 1") == other.run("CREATE INDEX ON two (n)") == "OperationalError"
+    assert (
+        other.run("UPDATE one SET n = 1") == other.run("ALTER TABLE one ADD COLUMN extra integer") == "OperationalError"
+    )
     run(other, "RESET lock_timeout")
     run(migration, "ROLLBACK")
     run(other, "UPDATE one SET n = 1")
 
 
-def test_a_migration_succeeds_on_busy_tables_that_it_reaches_late_and_indirectly(site):
+def test_a_migration_succeeds_on_busy_tables_and_locks_only_what_it_alters(site):
     migration = site.first["a"]
     with (
         writing(site.first["b"], "UPDATE one SET n = n + 1") as ones,
@@ -138,9 +150,12 @@ def test_a_migration_succeeds_on_busy_tables_that_it_reaches_late_and_indirectly
         run(migration, "INSERT INTO child VALUES (1, 1, 0)")
         goes_on(twos)
         [[seen]] = migration.run("SELECT n FROM of_two")
+        assert site.locked() == {"child"}
+        goes_on(twos)
+        run(migration, "ALTER TABLE two ADD COLUMN seen integer", "UPDATE two SET seen = n")
         assert site.locked() == {"child", "two"}
         goes_on(ones)
-        assert migration.run("SELECT n FROM two") == [[seen]]
+        assert migration.run(f"SELECT seen = n AND n > {seen} FROM two") == [[True]]
         run(migration, "COMMIT")
         goes_on(twos)
     assert {*map(str, ones + twos)} == {"[]"}
@@ -150,22 +165,26 @@ def test_a_migration_succeeds_on_busy_tables_that_it_reaches_late_and_indirectly
 
 
 def test_reads_and_writes_wait_for_a_node_that_applies_a_long_entry(site):
-    """Only the nodes sleep: they are the connections that may write by default."""
-    slow = f"CASE current_setting('default_transaction_read_only') WHEN 'off' THEN {2 * TIMEOUT + 3} ELSE 0 END"
-    site.first["a"].send(f"CREATE TABLE slow AS SELECT pg_sleep({slow})::text <> '' AS x")
-    with site.raw("b") as raw:
+    """Only the nodes that replay the statement sleep: their connections have synchronous_commit off."""
+    primary = site.primary()
+    one, other = (node_id for node_id in "abc" if node_id != primary)
+    slow = f"CASE current_setting('synchronous_commit') WHEN 'off' THEN {2 * TIMEOUT + 3} ELSE 0 END"
+    site.first[primary].send(f"CREATE TABLE slow AS SELECT pg_sleep({slow})::text <> '' AS x")
+    with site.raw(one) as raw:
         sleeps = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()"
         wait_until(lambda: raw.execute(sleeps).rowcount, "the node applies the entry")
-    with Application(site.cluster["b"]) as new:  # it has no session yet
-        lines = {new: "keys one", site.first["c"]: "UPDATE two SET n = 1", site.second["c"]: "keys one"}
-        run(site.first["b"], "BEGIN")
-        lines[site.first["b"]] = "SELECT x FROM slow"
+    assert site.first[primary].answer() == []
+    with Application(site.cluster[one]) as new:  # it has no session yet
+        insert = "INSERT INTO one VALUES ({}) RETURNING id"
+        lines = {
+            new: insert.format(2),
+            site.first[other]: "UPDATE two SET n = 1",
+            site.second[other]: insert.format(3),
+            site.first[one]: "SELECT x FROM slow",
+        }
         for application, line in lines.items():
             application.send(line)
-        [key], updated, [other_key], read = (each.answer() for each in lines)
-    run(site.first["b"], "COMMIT")
-    assert (abs(key - other_key), updated, read) == (1, [], [[False]])
-    assert site.first["a"].answer() == []
+        assert [each.answer() for each in lines] == [[[2]], [], [[3]], [[False]]]
 
 
 def test_a_concurrent_index_holds_back_no_write_and_is_built_once(site):
@@ -199,26 +218,25 @@ def test_what_cannot_be_concurrent_is_said(site):
 
 def test_an_unfinished_index_does_not_make_its_host_reject_a_row(site):
     site.cluster.wait_all_applied(timeout=60)
-    for node_id in "bc":
+    one, other = sorted({*"abc"} - {site.primary()})
+    for node_id in (one, other):
         with site.raw(node_id) as raw:
             raw.execute("CREATE INDEX raftlog_unfinished_1 ON one ((1 / (n - 7)))")
     run(site.first["a"], "UPDATE one SET n = 7")
     site.cluster.wait_all_applied(timeout=60)
-    assert site.indexes("b") == site.indexes("c") == {}
+    assert site.indexes(one) == site.indexes(other) == {}
 
 
-def test_table_locks_survive_the_loss_of_the_leader_which_builds_its_index_later(site):
-    leader = site.cluster.wait_for_leader(timeout=60)
+def test_a_migration_ends_with_the_primary_which_builds_its_index_later(site):
+    leader = site.primary()
     migration, other = (node_id for node_id in "abc" if node_id != leader)
     run(site.first[migration], "BEGIN", "ALTER TABLE one ADD COLUMN extra integer")
-    site.first[other].send("UPDATE one SET n = n + 1")
     site.cluster[leader].kill()
     site.cluster.wait_for_leader(timeout=60, other_than=[leader])
-    run(site.second[other], "UPDATE two SET n = 1")
-    wait_until(lambda: site.locked() == {"one"}, "the new leader knows the lock")
-    assert is_waiting(site.first[other], 0)
-    run(site.first[migration], "ALTER TABLE two ADD COLUMN extra integer", "COMMIT")
-    assert site.first[other].answer() == []
+    run(site.first[other], "UPDATE one SET n = n + 1")
+    assert site.first[migration].run("COMMIT") == "TransactionConflict"
+    run(site.first[migration], "BEGIN", "ALTER TABLE one ADD COLUMN extra integer", "COMMIT")
+    assert site.first[other].run("SELECT n, extra FROM one") == [[1, None]]
     run(site.first[migration], "CREATE INDEX CONCURRENTLY later ON one (n)")
     [warning] = site.first[migration].run("warnings")
     assert warning.startswith(f"CONCURRENTLY is ignored on host {leader}")

@@ -38,6 +38,12 @@ def test_the_first_entries_are_due_at_once_and_so_are_all_if_gathering_saves_not
     assert pace(max_entries=0).due_at(1, is_awaited=False) == NOW
 
 
+def test_an_eager_node_never_gathers():
+    eager = pace()
+    eager.is_eager = True
+    assert eager.due_at(1, is_awaited=False) == NOW
+
+
 class GatheringMachine(RecordingMachine):
     max_entries = 256
     gathers = True

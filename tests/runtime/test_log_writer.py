@@ -86,6 +86,18 @@ def test_a_leader_whose_disk_is_full_hands_over_and_follows_once_there_is_room(c
     assert payloads[0] == payloads[1]
 
 
+def test_a_leader_whose_database_is_unavailable_hands_over_and_stays_ineligible_until_it_is_back(cluster):
+    leader = cluster.leader()
+    state = cluster.servers[leader].state
+    state.note_database_unavailable("its database is down")
+    cluster.wait(lambda: leader not in cluster.leaders(), "leadership is handed over")
+    cluster.propose(leader, cluster.payloads(1), timeout=30.0)
+    state.note_busy("")
+    assert cluster.raft(leader).ineligible == "its database is down"
+    state.note_database_unavailable("")
+    assert not cluster.raft(leader).ineligible
+
+
 def test_followers_with_full_disks_go_on_voting_and_come_back(cluster):
     """No entry can be committed meanwhile. The leader stays, because no other server is better."""
     leader = cluster.leader()

@@ -30,7 +30,7 @@ from tests.simulation.sql import known_bugs_of_one_database  # noqa: F401
 __all__ = ["MAX_SEEDS", "MUTATIONS", "first_seed", "mutated", "recorded"]
 
 FIRST_SEEDS: Final = Path(__file__).with_name("first_seeds.json")
-MAX_SEEDS: Final = 200
+MAX_SEEDS: Final = 300
 LONG: Final = 6000  # events
 
 

@@ -11,7 +11,6 @@ from raftlog.consensus.messages import AppendEntries, InstallSnapshot, ReadIndex
 from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
-from raftlog.runtime.lock_messages import LockReport
 from raftlog.runtime.ports import ClaimsReport, Done, DrawRequest, ForwardProposals, PeerMessage
 from raftlog.runtime.reads import ReadDone
 from tests.simulation.safety import Violation
@@ -28,7 +27,6 @@ REQUESTS: Final = (
     TimeoutNow,
     ForwardProposals,
     ClaimsReport,
-    LockReport,
     DrawRequest,
 )
 

@@ -39,10 +39,12 @@ def test_the_simulation_finds(name):
 
 def test_a_mutation_is_switched_off_again():
     options = Options(recorded()["no-dedup"]["seed"])
-    before = simulate(options).trace_hash
+    before = simulate(options)
     with mutated("no-dedup"):
-        assert simulate(options).trace_hash != before
-    assert simulate(options).trace_hash == before
+        assert simulate(options).violation
+    after = simulate(options)
+    assert not after.violation
+    assert after.trace_hash == before.trace_hash
 
 
 @pytest.mark.parametrize("jobs", ["1", "2"])

@@ -2,30 +2,38 @@
 
 import queue
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
+from django.db import connections
 
-from raftlog.client.inline_locks import InlineLocks
-from raftlog.consensus.entries import KEY
+from raftlog.client.node_log import log_for
+from raftlog.conf import load_settings
+from raftlog.consensus.entries import COMMAND, KEY
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, ClaimAnswer, ClaimStatus, DrawnKeys, Outcome
-from raftlog.runtime.ranges import Ranges
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.commands.registry import registry
+from raftlog.state_machine.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
 from tests.state_machine.log import START, batch, configuration
+from tests.state_machine.primary import run_queue
 
 
 class OneNode:
     """Implements ports.Proposer over a DatabaseStateMachine. Tests switch faults on."""
 
-    def __init__(self) -> None:
-        self.machine = DatabaseStateMachine("default")  # only `_thread` calls it
+    def __init__(self, commands=registry) -> None:
+        self.machine = DatabaseStateMachine("default", commands=commands)  # only `_thread` calls it
+        self._commands = commands
+        self._runner: ThreadPoolExecutor | None = None  # runs the queued commands, once this node is the primary
+        self._runs: list = []  # its futures
+        self._waiting: dict = {}  # the `done` of each queued command, by key
         self.log_time = START  # of the next entries; tests move it on
         # What this node was asked: payloads, write locks as (key, is_schema_lock), and the keys of released ones.
         self.proposed: list[bytes] = []
         self.write_locks: list[tuple[bytes, bool]] = []
         self.released: list[bytes] = []
         self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was drawn
-        self._ranges = Ranges("the only leader")  # PostgreSQL's sequences
         self._drawing = threading.Lock()
         # Faults. Each takes the payloads of one proposal and says whether it strikes.
         self.unavailable = False
@@ -42,6 +50,15 @@ class OneNode:
         self._work: queue.Queue = queue.Queue()
         self._thread = threading.Thread(target=self._main, name="one-node")
         self._thread.start()
+
+    def become_primary(self, after_epoch: int = 0) -> None:
+        """On raftlog's PostgreSQL engine, no transaction or command runs before this."""
+        write_set = WriteSet(
+            FORMAT, 0, CHANGES_PRIMARY, [], [Primary(load_settings().node_id, "", after_epoch)], [], []
+        )
+        log_for("default").commit(write_set, encode_write_set(write_set), None, None)
+        self.epoch = self.machine.last_applied
+        self._runner = self._runner or ThreadPoolExecutor(1, "commands")
 
     def propose(self, payloads, timeout, done):
         if self.unavailable:
@@ -78,16 +95,8 @@ class OneNode:
             self.write_locks.append((claim.key, claim.is_schema_lock))
         return ClaimAnswer(ClaimStatus.HELD, 1, is_fresh=True)
 
-    def request_locks(self, request):
-        """Grant every lock, by asking a table in which nobody else has any."""
-        if self.unavailable:
-            raise NodeUnavailable("the node is not there")
-        return InlineLocks().request_locks(request)
-
     def draw_keys(self, draw, timeout):
         with self._drawing:
-            if draw.move is not None:
-                return DrawnKeys(0, 1, self._ranges.move(draw.table, draw.count, draw.move))
             first = max(draw.counter, self._sequences.get((draw.table, draw.epoch), 0)) + 1
             self._sequences[draw.table, draw.epoch] = first + draw.count - 1
         return DrawnKeys(first, 1)
@@ -99,15 +108,22 @@ class OneNode:
         return {}
 
     def stop(self) -> None:
+        if self._runner is not None:
+            self._runner.submit(connections.close_all)
+            self._runner.shutdown()
         self._work.put(None)
         self._thread.join(10)
         assert not self._thread.is_alive()
+        for run in self._runs:
+            run.result()
 
     def settle(self) -> None:
         """Wait until all that was proposed is applied."""
         reached = threading.Event()
         self._work.put(reached)
         assert reached.wait(10)
+        if self._runner is not None:
+            self._runner.submit(int).result(10)
 
     def call(self, function):
         """Run the function in the thread that applies entries, and return its result."""
@@ -120,7 +136,7 @@ class OneNode:
 
         def again():
             self.machine.close()
-            self.machine = DatabaseStateMachine("default")
+            self.machine = DatabaseStateMachine("default", commands=self._commands)
 
         self.call(again)
 
@@ -149,8 +165,14 @@ class OneNode:
             text = msgspec.msgpack.encode(("OutcomeUnknown", "no answer"))
             done([Outcome(key=p[KEY], status=UNKNOWN, index=0, result=text) for p in payloads])
         else:
-            with self._drawing:
-                self._ranges.appended(payloads, self.machine.last_applied + len(payloads))
             outcomes = self.machine.apply(batch(payloads, self.machine.last_applied + 1, log_time=self.log_time))
-            if not self.lose_answer(payloads):
+            if self.lose_answer(payloads):
+                done = list
+            if self._runner is None:
                 done(outcomes)
+                return
+            self._waiting |= {payload[KEY]: done for payload in payloads}
+            for outcome in outcomes:
+                self._waiting.pop(outcome.key, list)([outcome])
+            if any(payload[0] == COMMAND for payload in payloads):
+                self._runs.append(self._runner.submit(run_queue, self._commands))

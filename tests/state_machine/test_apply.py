@@ -297,8 +297,7 @@ def test_hooks_and_effects_run_after_the_commit_and_cannot_fail_it(database, cap
     assert not is_applying()
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
-def test_hooks_and_effects_may_read_rows_and_change_none(vendor, tmp_path, django_db_blocker, caplog):
+def test_hooks_and_effects_may_read_rows_and_change_none(tmp_path, django_db_blocker, caplog):
     """Such rows would be in no entry, and those of an effect on the leader alone."""
     seen = []
 
@@ -318,7 +317,7 @@ def test_hooks_and_effects_may_read_rows_and_change_none(vendor, tmp_path, djang
     known.add(commands.take_blindly)
     log.add(command)
     log.add(commands.take_blindly, name="nail", quantity=-5)
-    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other:
+    with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
         with closing(DatabaseStateMachine(commands=known, is_leader=lambda: True)) as machine:
             apply_all(machine, log.payloads, [4])
         assert other.execute("SELECT stock FROM warehouse_item").fetchall() == [(5,)]
@@ -326,8 +325,7 @@ def test_hooks_and_effects_may_read_rows_and_change_none(vendor, tmp_path, djang
     assert [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info] == ["NotReplicable"] * 2
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
-def test_hooks_and_effects_change_no_schema(vendor, tmp_path, django_db_blocker, caplog):
+def test_hooks_and_effects_change_no_schema(tmp_path, django_db_blocker, caplog):
     def effects(ctx):
         transaction.on_commit(lambda: connection.cursor().execute("DROP TABLE warehouse_shelf"))
         ctx.on_leader(lambda: connection.cursor().execute("CREATE TABLE made (id integer PRIMARY KEY)"))
@@ -335,7 +333,7 @@ def test_hooks_and_effects_change_no_schema(vendor, tmp_path, django_db_blocker,
     known, log = Registry(), opened()
     known.add(command := Command(effects, name="effects"))
     log.add(command)
-    with django_db_blocker.unblock(), replicated(vendor, tmp_path):
+    with django_db_blocker.unblock(), replicated("sqlite", tmp_path):
         with closing(DatabaseStateMachine(commands=known, is_leader=lambda: True)) as machine:
             apply_all(machine, log.payloads)
         assert {"made", "warehouse_shelf"} & {*connection.introspection.table_names()} == {"warehouse_shelf"}

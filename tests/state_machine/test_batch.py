@@ -205,13 +205,16 @@ def test_a_replace_has_no_say_in_the_next_command_of_its_batch(replicated_sqlite
     assert [outcome.status for outcome in outcomes] == [APPLIED, APPLIED]
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
-def test_a_command_cannot_end_the_transaction_of_its_batch(vendor, tmp_path, django_db_blocker):
+def test_a_command_cannot_end_the_transaction_of_its_batch(tmp_path, django_db_blocker):
     log = opened()
     log.add(commands.add_item, name="before")
     for sql in ("ROLLBACK", "COMMIT"):
         log.add(commands.run_sql, sql=sql)
-    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other, closing(DatabaseStateMachine()) as machine:
+    with (
+        django_db_blocker.unblock(),
+        replicated("sqlite", tmp_path) as other,
+        closing(DatabaseStateMachine()) as machine,
+    ):
         assert [short(outcome) for outcome in apply_all(machine, log.payloads)[1:]] == [4, *["NotReplicable"] * 2]
         assert other.execute("SELECT name FROM warehouse_item").fetchall() == [("before",)]
 

@@ -41,14 +41,13 @@ def names(other):
     return [name for (name,) in other.execute("SELECT name FROM warehouse_item ORDER BY id").fetchall()]
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_a_command_that_ends_the_drivers_transaction_fails(vendor, end, tmp_path, django_db_blocker):
+def test_a_command_that_ends_the_drivers_transaction_fails(end, tmp_path, django_db_blocker):
     def ends(ctx):
         Item.objects.create(id=ctx.index, name="between")
         getattr(connection.connection, end)()
 
-    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other:
+    with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
         assert between_two_items(ends)[:2] == REFUSED
         assert names(other) == ["before", "after"]
 
@@ -70,8 +69,7 @@ def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_command_alone(is_c
         assert other.execute("SELECT name FROM sqlite_master WHERE name = 'fills'").fetchall() == []
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
-def test_a_command_that_closes_the_connection_fails(vendor, tmp_path, django_db_blocker):
+def test_a_command_that_closes_the_connection_fails(tmp_path, django_db_blocker):
     def closes(ctx):
         Item.objects.create(id=ctx.index, name="between")
         for close in (connection.close, close_old_connections, connections.close_all):
@@ -79,7 +77,7 @@ def test_a_command_that_closes_the_connection_fails(vendor, tmp_path, django_db_
                 close()
         connection.connection.close()
 
-    with django_db_blocker.unblock(), replicated(vendor, tmp_path) as other:
+    with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
         assert between_two_items(closes) == ENDED
         assert names(other) == ["before", "after"]
 

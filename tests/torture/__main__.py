@@ -31,8 +31,9 @@ found none of its promises broken.
 workloads:
 {workloads}
 
---engine postgresql: the workload orm at READ COMMITTED, with select_for_update() and advisory locks, on the server that
-PGHOST and PGPORT name. No advisory lock may have two holders whose connections both work. It uses proxies as network.
+--engine postgresql: the workload orm at READ COMMITTED, with select_for_update() and advisory locks, and with a
+PostgreSQL server for each node, which is killed and paused too. No advisory lock may have two holders whose connections
+both work. It uses proxies as network, which do not cut the connections to the servers.
 
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).

@@ -26,7 +26,6 @@ from raftlog.exceptions import (
     SessionExpired,
 )
 from raftlog.runtime import clock, ports
-from raftlog.runtime.lock_messages import LockReply, LockRequest
 from raftlog.transport.client import NodeClient
 from tests.torture import records
 from tests.torture.records import End
@@ -256,9 +255,6 @@ class AttachedNode:
 
     def draw_keys(self, draw: ports.Draw, timeout: float) -> ports.DrawnKeys | None:
         return self._nodes.client(self._nodes.pinned).draw_keys(draw, timeout)
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        return self._nodes.client(self._nodes.pinned).request_locks(request)
 
     def release_write_lock(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).release_write_lock(key)

@@ -8,9 +8,9 @@ from __future__ import annotations
 import math
 import random
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
@@ -20,6 +20,9 @@ from tests.torture.machines import Machines
 from tests.torture.network import Network
 from tests.torture.proxy import Pair
 from tests.torture.schedule import BY_NAME, Fault
+
+if TYPE_CHECKING:
+    from tests.postgresql_server import PostgresqlServer
 
 # Faults that come and go: the shortest and longest seconds between two changes.
 TURNING: Final = {
@@ -59,7 +62,14 @@ class Nemesis:
     """Causes faults, and ends them. Its own methods alone change its fields. The run reads them."""
 
     def __init__(
-        self, cluster: ProcessCluster, network: Network, disks: Disks, machines: Machines, clients: Clients, seed: int
+        self,
+        cluster: ProcessCluster,
+        network: Network,
+        disks: Disks,
+        machines: Machines,
+        clients: Clients,
+        seed: int,
+        servers: Mapping[str, PostgresqlServer] = {},
     ) -> None:
         self._rng = random.Random(f"nemesis/{seed}")
         self._cluster = cluster
@@ -67,6 +77,7 @@ class Nemesis:
         self._disks = disks
         self._machines = machines
         self._clients = clients
+        self._servers = servers
         self._names = list(cluster.nodes)
         self._minority = (len(self._names) - 1) // 2
         self.strikes: list[Strike] = []  # all of the run
@@ -78,6 +89,8 @@ class Nemesis:
             "pause_client": clients.resume,
             "pause": lambda name: cluster[name].resume(),
             "kill": self._restart,
+            "server_killed": lambda name: servers[name].start(),
+            "server_paused": lambda name: servers[name].resume(),
             "older_disk": self._put_back,
             "clone": machines.end_clone,
             "apply_blocked": lambda name: self._blockers.pop(name).close(),
@@ -109,6 +122,8 @@ class Nemesis:
             return "pause_client"
         if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot"):
             return kind
+        if kind.startswith("server_"):
+            return kind.removesuffix("_leader")
         if kind == "far_behind" or kind.startswith("apply_blocked"):
             return "apply_blocked"
         if kind == "crash_loop" or kind.startswith("kill"):
@@ -167,6 +182,12 @@ class Nemesis:
     def _start_pause(self, strike: Strike, rng: random.Random) -> None:
         for name in strike.victims:
             self._cluster[name].pause()
+
+    def _start_server_killed(self, strike: Strike, rng: random.Random) -> None:
+        self._servers[strike.victims[0]].kill()
+
+    def _start_server_paused(self, strike: Strike, rng: random.Random) -> None:
+        self._servers[strike.victims[0]].pause()
 
     def _start_disk_full(self, strike: Strike, rng: random.Random) -> None:
         self._disks.fill(strike.victims[0], also_reserved=rng.random() < 0.5)

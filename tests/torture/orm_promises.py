@@ -25,6 +25,9 @@ MAX_AGE: Final = 1.0  # seconds by which a read may be behind, unless it is the 
 LOCK_ERRORS: Final = ("DatabaseLocked", "TransactionNotProposed", "TransactionOutcomeUnknown")
 # These need a fault. A conflict at COMMIT is raised as WriteLockLost.
 CONFLICTS: Final = ("WriteLockLost", "TransactionConflict", "UniqueConflict")
+# On PostgreSQL, these need a fault too. The change of primary that a fault causes may come some seconds after its end.
+LOST_SESSIONS: Final = ("PrimaryLost", "SessionLost")
+FAILOVER_TIME: Final = 5.0
 
 
 @dataclass
@@ -165,7 +168,13 @@ def lock_errors(calls: Sequence[Call], faults: Sequence[tuple[float, float]]) ->
     """With locks, a conflict or a lost lock needs a fault. `faults` lists when each began and ended."""
     checked = Checked()
     for call in calls:
-        if call.called.argument not in (IMMEDIATE, READ_COMMITTED) or (ended := call.ended) is None:
+        if (ended := call.ended) is None:
+            continue
+        if ended.error in LOST_SESSIONS and not any(
+            began < ended.at and call.called.at < healed + FAILOVER_TIME for began, healed in faults
+        ):
+            checked.mistakes.append(f"{_name(call)} failed at {ended.at:.3f} without a fault: {ended.message}")
+        if call.called.argument not in (IMMEDIATE, READ_COMMITTED):
             continue
         checked.counts[ended.error or "no error"] += 1
         if ended.error in CONFLICTS:

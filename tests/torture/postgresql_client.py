@@ -6,10 +6,10 @@ Transactions run at READ COMMITTED and are never retried. Only their row and adv
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.runtime import clock
 from tests.torture import orm_rows, records
 from tests.torture.orm_client import INSERTS, READS, OrmWork, Worker
@@ -28,6 +28,14 @@ MIX: Final = (
     ("read", 8),
     ("advisory", 8),
 )
+
+
+class Deadlock(NotProposed):
+    """PostgreSQL has ended a deadlock."""
+
+
+class SessionLost(NotProposed):
+    """Any other OperationalError that is not raftlog's. orm_promises.py allows it only after a fault."""
 
 
 class PostgresqlWorker(Worker):
@@ -83,22 +91,31 @@ class PostgresqlWorker(Worker):
             raise
 
     def _ends(self, called: Called, function: Callable[[], Any]) -> None:
-        """A deadlock and a connection that has lost its advisory locks are errors of PostgreSQL too."""
+        """After an error of PostgreSQL's own, such as a deadlock or a lost session, nothing may have been changed."""
         from django.db import OperationalError, connection
-
-        from raftlog import NotProposed
 
         def converted() -> Any:
             try:
                 return function()
             except OperationalError as error:
-                if getattr(error.__cause__, "sqlstate", None) == "40P01" or "lost its advisory locks" in str(error):
-                    with suppress(OperationalError):
-                        connection.close()
-                    raise NotProposed(str(error)) from error
-                raise
+                if isinstance(error, RaftlogError):
+                    raise
+                is_deadlock = getattr(error.__cause__, "sqlstate", None) == "40P01"
+                raise (Deadlock if is_deadlock else SessionLost)(str(error)) from error
+            finally:
+                if connection.errors_occurred:
+                    connection.close_if_unusable_or_obsolete()  # as at the end of a request
 
         super()._ends(called, converted)
+
+    def _asked(self, proposal_id: str) -> tuple[records.End, Any]:
+        """outcome() reads this host's database, whose server may be down."""
+        from django.db import OperationalError
+
+        try:
+            return super()._asked(proposal_id)
+        except OperationalError:
+            return records.UNANSWERED, None
 
 
 def run(work: OrmWork, stopping: Callable[[], bool]) -> None:

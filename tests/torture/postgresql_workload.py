@@ -1,9 +1,8 @@
-"""The workload "orm" on PostgreSQL: a database for each node on the tests' server, which no fault strikes."""
+"""The workload "orm" on PostgreSQL: each node has a server of its own, which faults strike too."""
 
 from __future__ import annotations
 
 import json
-import os
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -12,11 +11,11 @@ from typing import Any, Final
 from raftlog.runtime import clock
 from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.testing.processes import ProcessCluster
-from tests import services
 from tests.backends.postgresql import Replica, connect
+from tests.postgresql_server import PostgresqlServer
 from tests.torture.options import Options
 from tests.torture.recorded import Orm
-from tests.torture.schedule import COMMON
+from tests.torture.schedule import COMMON, SERVER_KINDS
 from tests.torture.verify import STABLE_WITHIN
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
@@ -26,23 +25,20 @@ class OrmOnPostgresql(Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
     # A copy of a node's directory would not include its database.
-    kinds = tuple(name for name in COMMON if name not in ("older_disk", "clone"))
+    kinds = (*(name for name in COMMON if name not in ("older_disk", "clone")), *(kind.name for kind in SERVER_KINDS))
     mutations = ()
     client_module = "tests.torture.postgresql_client"
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)
-        self._server: dict[str, Any] = services.postgresql("public") | {"OPTIONS": {}}
         self._settings: dict[str, dict[str, Any]] = {}  # by node
 
     def before_start(self) -> None:
-        with connect(self._server) as admin:
-            for node in self.cluster:
-                name = f"raftlog_torture_{os.getpid()}_{node.node_id}"
-                admin.execute(f"CREATE DATABASE {name}")
-                settings = self._server | {"ENGINE": "raftlog.backends.postgresql", "NAME": name}
-                self._settings[node.node_id] = settings
-                node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
+        for node in self.cluster:
+            log_file = self.cluster.directory / f"postgresql-{node.node_id}.log"
+            server = self.servers[node.node_id] = PostgresqlServer(log_file)
+            settings = self._settings[node.node_id] = server.create_database("torture")
+            node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
 
     def databases(self) -> dict[str, Path]:
         """Copy the rows to SQLite files, which the checks read and which remain after a violation."""
@@ -64,9 +60,8 @@ class OrmOnPostgresql(Orm):
 
     def close(self) -> None:
         super().close()
-        with connect(self._server) as admin:
-            for settings in self._settings.values():
-                admin.execute(f"DROP DATABASE {settings['NAME']} WITH (FORCE)")
+        for server in self.servers.values():
+            server.close()
 
 
 def _copy(settings: dict[str, Any], path: Path) -> int:

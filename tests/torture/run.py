@@ -113,7 +113,8 @@ class _Run:
             node.environment |= disks.environment(node.node_id)
         self._machines = Machines(self._cluster, directory)
         self._workload = workload(self._cluster, options)
-        self._nemesis = Nemesis(self._cluster, network, disks, self._machines, self._workload.clients, options.seed)
+        clients, servers = self._workload.clients, self._workload.servers
+        self._nemesis = Nemesis(self._cluster, network, disks, self._machines, clients, options.seed, servers)
         self._report = Report(
             command=options.command,
             seed=options.seed,

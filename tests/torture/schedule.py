@@ -72,7 +72,14 @@ SICK_HOST_KINDS: Final = (
     Kind("mute", 1, "a node that hears and cannot send"),
     Kind("deaf_leader", 1, "a leader that sends and does not hear", at_leader=True),
 )
-BY_NAME: Final = {kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS)}
+# Only `--engine postgresql` has these.
+SERVER_KINDS: Final = (
+    Kind("server_killed", 1, "SIGKILL of a host's PostgreSQL server, then a restart"),
+    Kind("server_killed_leader", 1, "SIGKILL of the leader's PostgreSQL server, then a restart", at_leader=True),
+    Kind("server_paused", 1, "SIGSTOP of a host's PostgreSQL server, then SIGCONT"),
+    Kind("server_paused_leader", 1, "SIGSTOP of the leader's PostgreSQL server, then SIGCONT", at_leader=True),
+)
+BY_NAME: Final = {kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS, *SERVER_KINDS)}
 COMMON: Final = tuple(kind.name for kind in KINDS)
 
 

@@ -95,7 +95,7 @@ def test_plain_orm_code_loses_nothing_under_all_faults_with_proxies_for_a_networ
 
 @pytest.mark.long("torture")
 def test_plain_orm_code_loses_nothing_on_postgresql(directory):
-    services.postgresql("public")
+    services.program(services.PACKAGES["postgresql"])
     assert passed_with(100, directory, 0.5, "--workload orm --engine postgresql --nodes 3")["serializable"]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from raftlog.testing.processes import ProcessCluster
 from tests.torture.clients import Clients, Launch
@@ -13,6 +13,9 @@ from tests.torture.options import Options
 from tests.torture.report import Report
 from tests.torture.torture_site.mutations import MUTATIONS
 from tests.torture.worker_threads import ACKNOWLEDGED
+
+if TYPE_CHECKING:
+    from tests.postgresql_server import PostgresqlServer
 
 SETUP_TIMEOUT: Final = 120.0  # seconds
 
@@ -31,6 +34,7 @@ class Workload(ABC):
         self.cluster, self.options = cluster, options
         self.directory = cluster.directory / "clients"
         self.clients = Clients(self.directory, self.count_clients(), self.launch)  # faults may strike these
+        self.servers: dict[str, PostgresqlServer] = {}  # and these, by node
         for node in cluster:
             node.environment["RAFTLOG_ENGINE"] = self.engine
             if options.mutation in MUTATIONS:

@@ -110,7 +110,7 @@ class EchoService:
                 payloads, done
             )
 
-    def propose_here(self, proposals: list[Proposal], resent: object = ()) -> None:
+    def propose_here(self, proposals: list[Proposal]) -> None:
         for proposal in proposals:
             self.propose(*proposal)
 

@@ -1,54 +1,93 @@
-"""Applies transaction entries to PostgreSQL: each is certified at its index, and then its rows are written.
+"""Applies transaction entries to PostgreSQL (rules: primary, commit).
 
-Entries are applied with session_replication_role set to `replica`, so the connection's role must be allowed to set that
-parameter. No triggers fire, because the effects of the project's triggers were captured on the origin. That includes
-PostgreSQL's foreign key triggers, so foreign keys are checked explicitly for each entry, as on SQLite.
+The primary commits the prepared transaction. Every other host repeats its rows, with session_replication_role set to
+`replica`, so the connection's role must be allowed to set that parameter. No triggers fire, because their effects were
+captured on the primary, which has also checked the foreign keys. Nothing is certified: a row that differs from what the
+transaction saw means that a database has diverged.
 
 This runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
+import msgspec
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql import notifications, rewriting, sequence_marks
+from raftlog.backends.postgresql import notifications, rewriting, sequences
+from raftlog.backends.postgresql.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.proof import run_proved
-from raftlog.backends.postgresql.references import References, violated_constraint
 from raftlog.backends.postgresql.row_text import record
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
 from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.unblocker import parameters_of
 from raftlog.backends.postgresql.versions import Versions
+from raftlog.consensus.entries import KEY
 from raftlog.state_machine.failures import describe_refusal, is_refusal
+from raftlog.state_machine.metadata.changes import Group
+from raftlog.state_machine.metadata.running_hash import encode_differences
+from raftlog.state_machine.transactions.altered import adopt
 from raftlog.state_machine.transactions.applier import BaseApplier
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused
-from raftlog.state_machine.transactions.entry import TransactionEntry
-from raftlog.state_machine.transactions.fingerprint import row_number, sum_of
-from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
+from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, sum_of
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.versions import TableVersions
 from raftlog.state_machine.transactions.write_set import (
-    DELETE,
-    Captured,
+    HAS_NOTIFICATIONS,
+    Abort,
+    Checksum,
+    CommandResult,
     Deletes,
+    Fragment,
+    Inserts,
     Notifications,
+    Origin,
+    Primary,
     Replay,
-    Reserve,
     SearchPath,
-    SequenceState,
+    SequencePositions,
     Statement,
+    Step,
     Updates,
+    UpkeepStatement,
     WriteSet,
     row_hash,
 )
 
+# Apart from expired fragments, these are the only reasons for which all hosts reject the entry of a transaction.
+OLD_EPOCH: Final = "the primary has changed since the transaction began"
+ABORTED: Final = "the transaction was rolled back, because its commit took too long"
+DUPLICATE_COMMAND: Final = "its command has run already"
+
+# Step type -> the method of _Entry that applies it.
+_STEPS: Final[dict[type, str]] = {
+    Inserts: "_insert",
+    Updates: "_update",
+    Deletes: "_delete",
+    SequencePositions: "_move_sequences",
+    SearchPath: "_use_path",
+    Notifications: "_notify",
+    Statement: "_statement",
+    Replay: "_replay",
+    Primary: "_change_primary",
+    Abort: "_abort",
+    Fragment: "_store",
+    Checksum: "_establish",
+    UpkeepStatement: "_upkeep",
+}
+_decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
+
 # During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
-_AS_WHEN_IT_RAN: Final = "SET LOCAL session_replication_role = origin; SELECT set_config('raftlog.rows', '-', true)"
+_AS_WHEN_IT_RAN: Final = (
+    "SET LOCAL session_replication_role = origin; SET LOCAL raftlog.rows = '-'; SET LOCAL raftlog.rows_left = '-'"
+)
 _ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
     f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
 )
@@ -60,8 +99,6 @@ _PIPELINED: Final = CANONICAL | {
     "raftlog.rows": "+",
     "enable_seqscan": "off",
     "jit": "off",
-    # A statement that is rolled back may not wake a waiter (Locks.keep_statement()). The batch then runs again.
-    "lock_timeout": "200ms",
 }
 _SWAP_SETTINGS: Final = """
 SELECT name, coalesce(current_setting(name, true), ''), set_config(name, value, false)
@@ -90,6 +127,11 @@ class TransactionApplier(BaseApplier):
         # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
         self.on_error: Callable[[psycopg.Error], None] = lambda error: None
         self.notified: set[tuple[str, str]] = set()  # the channels and payloads of this transaction
+        self.node_id = ""  # of the node that applies the log through this connection, if any
+        self.has_rows = False  # whether this connection has itself committed the rows of the entry: a test database
+        self.command_result: CommandResult | None = None  # see TransactionPort.take_command_result()
+        self._gate: Gate | None = None
+        self._lost_epoch = 0  # the last one in which this server has lost a transaction, and so has closed its gate
         # The settings that pipelined() has replaced in the session, until end_pipelining().
         self._replaced: dict[str, str] = {}
 
@@ -102,6 +144,35 @@ class TransactionApplier(BaseApplier):
         self.begun()
         self.enter()
         return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
+
+    # On the primary
+
+    @contextmanager
+    def gate(self) -> Iterator[Gate]:
+        """Yield the gate, which has a connection of its own. An error in the block is never an entry's result."""
+        try:
+            if self._gate is None:
+                self._gate = Gate(psycopg.Connection.connect(**parameters_of(self.connection), autocommit=True))
+            yield self._gate
+        except psycopg.Error as error:
+            self.close()
+            raise psycopg.OperationalError(f"the transactions on this server cannot be ended: {error}") from error
+
+    def close(self) -> None:
+        if self._gate is not None:
+            self._gate.connection.close()
+            self._gate = None
+
+    def commit_prepared(self, origin: Origin, *, changes_schema: bool) -> bool:
+        """Commit a transaction of this server. Returns False if it was lost, so that its rows must be applied."""
+        if self._lost_epoch != origin.epoch:
+            with self.gate() as gate:
+                if gate.commit(origin.gid, changes_schema=changes_schema):
+                    self.cursor.defer("DELETE FROM raftlog.markers WHERE gid = %s", [origin.gid])
+                    return True
+                gate.close()  # others may have taken the locks that it had
+            self._lost_epoch = origin.epoch
+        return False
 
     # Called by the owner of the transaction
 
@@ -143,7 +214,7 @@ class TransactionApplier(BaseApplier):
         self.is_entered = False
 
     def enter(self) -> None:
-        """Switch to the settings for applying entries, until leave() is called."""
+        """Switch to the settings for applying entries, until the transaction ends."""
         if not self.is_entered:
             self.cursor.execute(f"{_ENTER}; SET LOCAL search_path = {quoted(self.schema.project_schema)}".encode())
             self.is_entered, self.path = True, self.schema.default_path
@@ -153,13 +224,6 @@ class TransactionApplier(BaseApplier):
         if schemas != self.path:
             self.cursor.defer(_SET_PATH, (schemas,))
             self.path = schemas
-
-    def leave(self, settings: Mapping[str, str]) -> None:
-        """Restore the connection's own settings, under which commands run."""
-        names, values = ["session_replication_role", *settings], ["origin", *settings.values()]
-        self.cursor.execute("SELECT set_config(name, value, true) FROM unnest(%s::text[], %s::text[]) AS given "
-                            "(name, value)", (names, values))  # fmt: skip
-        self.is_entered = False
 
     def prepare(self) -> None:
         self.enter()
@@ -186,7 +250,7 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        self.cursor.execute("BEGIN READ WRITE; SELECT set_config('raftlog.rows', '+', true)")
+        self.cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL raftlog.rows = '+'")
         self.begun()
         try:
             yield
@@ -197,76 +261,132 @@ class TransactionApplier(BaseApplier):
             raise
 
 
-class _Entry(TransactionEntry):
-    """One entry that is being applied to a PostgreSQL database."""
+class _Entry:
+    """One entry that is being applied. BaseApplier uses it like a TransactionEntry."""
 
-    applier: TransactionApplier
-    schema: Schema
-    versions: Versions
-    cursor: Pipeline
-    references: References
-    reference_check = References
+    def __init__(self, applier: TransactionApplier, index: int, write_set: WriteSet) -> None:
+        self.applier, self.index, self.write_set = applier, index, write_set
+        self.cursor, self.schema, self.versions = applier.cursor, applier.schema, applier.versions
+        self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
+        self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
+        self._unlike_origin: list[str] = []  # those of them whose rows differ from the primary's
 
     def run(self) -> ApplyResult:
-        # PostgreSQL checked a schema entry's foreign keys on the origin, and nothing has changed since its base.
-        self.checks_references = self.checks_references and not self.is_schema
-        apply_result = super().run()
-        if self.is_schema:  # otherwise a deferred constraint would not fail until the commit
-            self.cursor.execute("SET CONSTRAINTS ALL IMMEDIATE")
-        return apply_result
+        write_set, origin = self.write_set, self.write_set.origin
+        has_rows = origin is not None and self._admit(origin)
+        if not has_rows or write_set.flags & HAS_NOTIFICATIONS:
+            for step in write_set.steps:
+                if not has_rows or isinstance(step, Notifications):
+                    self._step(step)
+        if origin is not None:
+            self._record(origin, has_rows=has_rows)
+        return APPLIED
 
-    def switch_triggers(self, *, on: bool) -> None:
-        """No triggers fire while session_replication_role is `replica`. statement() changes that temporarily."""
+    def _admit(self, origin: Origin) -> bool:
+        """Raise Refused unless the transaction may commit. Returns whether this database now has its rows."""
+        applier, recent = self.applier, self.versions.open()
+        if origin.epoch != (recent.primary.epoch if recent.primary else 0):
+            raise Refused(ApplyStatus.CONFLICT, OLD_EPOCH)
+        if origin.gid in recent.aborted:
+            raise Refused(ApplyStatus.CONFLICT, ABORTED)
+        if origin.command is not None:
+            sql = f"DELETE FROM {self.versions.own}raftlog_commands WHERE key = %s"
+            if not self.cursor.execute(sql.encode(), [origin.command.header[KEY]]).rowcount:
+                raise Refused(ApplyStatus.CONFLICT, DUPLICATE_COMMAND)
+        self.is_certified = True
+        if self._is_primary(recent.primary):
+            return applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
+        return applier.has_rows
 
-    # Steps
+    def _is_primary(self, primary: Primary | None) -> bool:
+        return primary is not None and primary.node_id == self.applier.node_id
 
-    def insert_rows(self, table_schema: Table, rows: list[list[Any]]) -> None:
+    def _step(self, step: Step) -> None:
+        getattr(self, _STEPS[type(step)])(step)
+
+    def _move_sequences(self, step: SequencePositions) -> None:
+        may_go_back = self.versions.open().last_data <= self.write_set.base
+        for position in step.positions:
+            self.cursor.defer(sequences.MOVE, [*position, may_go_back])
+
+    def _use_path(self, step: SearchPath) -> None:
+        self.applier.use_path(step.schemas)
+
+    def _notify(self, step: Notifications) -> None:
+        self.cursor.defer(notifications.SEND, [list(column) for column in zip(*step.sent, strict=True)])
+        self.applier.notified.update(step.sent)
+
+    def _store(self, step: Fragment) -> None:
+        self.applier.fragments.store(step, self.applier.log_time)
+
+    def _establish(self, step: Checksum) -> None:
+        self.versions.establish(step.table, Remainder(step.since, step.sum))
+
+    def _upkeep(self, step: UpkeepStatement) -> None:
+        self.applier.upkeep.append(step)
+
+    # The primary
+
+    def _change_primary(self, step: Primary) -> None:
+        recent = self.versions.open()
+        if step.epoch != (recent.primary.epoch if recent.primary else 0):
+            raise Refused(ApplyStatus.CONFLICT, "another entry has changed the primary meanwhile")
+        if self._is_primary(recent.primary) or self._is_primary(step):
+            with self.applier.gate() as gate:
+                gate.close()
+                if self._is_primary(step):
+                    gate.open(self.index)
+                else:
+                    gate.end_advisory_locks()
+        recent.primary, recent.aborted = Primary(step.node_id, step.address, self.index), ()
+
+    def _abort(self, step: Abort) -> None:
+        recent = self.versions.open()
+        recent.aborted += (step.gid,)
+        if self._is_primary(recent.primary):
+            with self.applier.gate() as gate:
+                gate.roll_back(step.gid)
+
+    # Rows
+
+    def _table(self, number: int) -> Table:
+        name, digest = self.write_set.tables[number]
+        table_schema = self.schema.find(name)
+        if table_schema is None or table_schema.digest != digest:
+            raise Refused(ApplyStatus.CONFLICT, f"table {name} is missing, or has other columns than on the primary")
+        return table_schema
+
+    def _insert(self, step: Inserts) -> None:
+        table_schema, rows = self._table(step.table), step.rows
         literals = [table_schema.literal(image) for image in rows]
         if len(rows) == 1:
             self.cursor.defer(table_schema.insert_one, literals)
         else:
             self.cursor.defer(table_schema.insert(), [literals])
-        if table_schema.generated_keys and not table_schema.foreign_keys and self.checks_references:
-            for image in rows:  # the caller only knows of the foreign keys on stored columns
-                self.references.written(table_schema, image)
 
-    def update(self, step: Updates) -> None:
-        name, table_schema = self.table_schema(step.table)
+    def _update(self, step: Updates) -> None:
+        table_schema = self._table(step.table)
         width, changed = len(table_schema.key), step.columns
-        keys = self.written.setdefault(name, set())
-        refers = table_schema.generated_keys or not set(changed).isdisjoint(self._positions_in_references(table_schema))
-        predicted = self._predicted(table_schema, step) if changed else []
+        if not changed:
+            return
+        predicted = self._predicted(table_schema, step)
         keeps_unique = table_schema.unique.isdisjoint(changed)
         if predicted or (keeps_unique and len({tuple(row[:width]) for row in step.rows}) == len(step.rows)):
             batches = [step.rows]
-        else:  # row by row, in the order that succeeded on the origin
+        else:  # row by row, in the order that succeeded on the primary
             batches = [[row] for row in step.rows]
-        difference = 0
         for rows in batches:
-            self.references.read_written()
             before = predicted or self._old_images(table_schema, rows)
-            keys.update(tuple(row[:width]) for row in rows)
-            if not changed:
-                continue
             after = [list(image) for image in before]
-            for row, old, new in zip(rows, before, after, strict=True):
+            for row, new in zip(rows, after, strict=True):
                 for position, value in zip(changed, row[width + 1 :], strict=True):
                     new[position] = value
-                keys.add(table_schema.key_of(new))
-                difference += row_number(new) - row_number(old)
-                self.changes.update(table_schema, old, new, changed)
-                if refers and self.checks_references:
-                    self.references.removed(table_schema, old, changed)
-                    self.references.written(table_schema, new, changed, old)
             if predicted:
                 sql = table_schema.update_if_unchanged(changed)
                 for row, old, new in zip(rows, before, after, strict=True):
                     self.cursor.defer(sql, [table_schema.literal(new), *row[:width], record(old)], CHANGES_A_ROW)
             else:
                 self._write(table_schema, changed, rows, after)
-            self.values.add(table_schema, [*before, *after])
-        if changed:
-            self._fold(name, difference)
 
     def _write(
         self, table_schema: Table, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
@@ -282,34 +402,20 @@ class _Entry(TransactionEntry):
         if self.cursor.execute(sql.encode(), [literals, *parameters]).rowcount != len(rows):
             raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} no longer exists")
 
-    def delete(self, step: Deletes) -> None:
-        name, table_schema = self.table_schema(step.table)
+    def _delete(self, step: Deletes) -> None:
+        table_schema = self._table(step.table)
         if before := self._predicted(table_schema, step):
-            self._note_removed(table_schema, before)
             for row, old in zip(step.rows, before, strict=True):
                 self.cursor.defer(table_schema.delete_if_unchanged, [*row[:-1], record(old)], CHANGES_A_ROW)
-        else:
-            for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
-                before += (found := self._old_images(table_schema, rows))
-                self._note_removed(table_schema, found)
-                parameters = (
-                    [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
-                )
-                self.cursor.defer(table_schema.delete_by_key(), parameters)
-        written = [tuple(row[: len(table_schema.key)]) for row in step.rows]
-        self.written.setdefault(name, set()).update(written)
-        self.changes.add(DELETE, table_schema, written)
-        self.values.add(table_schema, before)
-        self._fold(name, -sum(map(row_number, before)))
-
-    def _note_removed(self, table_schema: Table, images: list[tuple[Any, ...]]) -> None:
-        if self.checks_references and table_schema.referring:
-            for old in images:
-                self.references.removed(table_schema, old)
+            return
+        for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
+            self._old_images(table_schema, rows)
+            keys = [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
+            self.cursor.defer(table_schema.delete_by_key(), keys)
 
     def _predicted(self, table_schema: Table, step: Updates | Deletes) -> list[tuple[Any, ...]]:
         """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
-        must_read = table_schema.hidden_key or table_schema.generated_keys or len(step.old) != len(step.rows)
+        must_read = table_schema.hidden_key or len(step.old) != len(step.rows)
         if must_read or not self.cursor.defers:
             return []
         hashes = (row[len(table_schema.key)] for row in step.rows)
@@ -335,13 +441,16 @@ class _Entry(TransactionEntry):
                 raise Refused(
                     ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])) if row[width] else None
                 )
-            if self.compares_old and row[width] and row_hash(image) != row[width]:
+            # In a schema entry, computed values may differ until _record() has adopted the primary's.
+            if not self.write_set.is_schema and row[width] and row_hash(image) != row[width]:
                 reason = f"row {row[:width]!r} of table {table_schema.name} differs from what the transaction saw"
                 raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])))
             old.append(image)
         return old
 
-    def statement(self, step: Statement) -> None:
+    # Statements
+
+    def _statement(self, step: Statement) -> None:
         self.cursor.execute(_AS_WHEN_IT_RAN)
         set_all(self.cursor, step.settings)
         self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
@@ -350,51 +459,59 @@ class _Entry(TransactionEntry):
         # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
         self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
-        self.cursor.execute(sequence_marks.FORGET_DROPPED)
         rewriting.rewrite_definitions(self.cursor)
         self.schema.forget()
-        self.references.forget()
 
-    def run_proved(self, table_schema: Table, step: Replay) -> tuple[int, int]:
+    def _replay(self, step: Replay) -> None:
+        table_schema = self.schema.find(step.table)
         set_all(self.cursor, step.settings)
         self.applier.is_entered = None
-        proof = run_proved(self.cursor, table_schema, step)
+        proof = table_schema and run_proved(self.cursor, table_schema, step)
         self.cursor.execute(_ENTER.encode())
         self.applier.is_entered, self.applier.path = True, None
-        return proof
+        if proof != (step.count, step.checksum):
+            reason = f"a statement changes other rows of table {step.table} than it did on the primary"
+            raise Refused(ApplyStatus.CONFLICT, reason, (step.table, ()))
 
-    def search_path(self, step: SearchPath) -> None:
-        self.applier.use_path(step.schemas)
+    # Fingerprints and the change feed
 
-    def notify(self, step: Notifications) -> None:
-        self.cursor.defer(notifications.SEND, [list(column) for column in zip(*step.sent, strict=True)])
-        self.applier.notified.update(step.sent)
+    def _record(self, origin: Origin, *, has_rows: bool) -> None:
+        """On the primary this must not touch the project's tables, which the next transaction may have locked."""
+        versions, index = self.versions, self.index
+        for name, difference in origin.differences.items():
+            versions.fold(name, index, int.from_bytes(difference, "big"), all_rows=False)
+        for name in origin.replayed:
+            versions.leave_unhashed(name, index)
+        for altered in self.write_set.altered:
+            name, fingerprint, unhashed = altered.table, altered.sum or EMPTY, 0
+            if altered.sum is None:
+                found = versions.table(name)
+                fingerprint, unhashed = (found.fingerprint, found.unhashed) if altered.is_unchanged else (EMPTY, index)
+            elif not has_rows and (fingerprint := adopt(self.applier.rows, altered)) != altered.sum:
+                self._unlike_origin += [name] * (name not in origin.views)
+            if name not in origin.views:
+                self._altered[name] = fingerprint
+                versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
+        versions.open().last_data = index
+        if self.write_set.is_schema:
+            versions.open().last_schema = index
+            if not has_rows or self.applier.has_rows:
+                self.cursor.execute(f"SET CONSTRAINTS ALL IMMEDIATE; {SCHEMA_CHANGES}".encode())
 
-    def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
-        def send(change: Captured) -> Captured:
-            if isinstance(change, Notifications):
-                self.notify(change)
-            return change
+    def finish(self) -> tuple[bytes, list[Group]]:
+        self.versions.end_entry(self.index)
+        if (origin := self.write_set.origin) is None:
+            return b"", []
+        self.applier.command_result = origin.command
+        return encode_differences(origin.differences | self._altered), _decode_groups(origin.changes)
 
-        return super().captured(map(send, changes), table_schemas)
+    def other_rows(self) -> Unexplained | None:
+        tables = ", ".join(self._unlike_origin)
+        reason = f"the rows of {tables} differ from those on the primary"
+        return Unexplained(tables, None, reason, is_refusal=True) if tables else None
 
-    def sequence_state(self, step: SequenceState) -> None:
-        sequence_marks.apply_state(self.cursor, step)
-
-    def reserve(self, step: Reserve) -> None:
-        reserved = sequence_marks.reserve(self.cursor, step, self.index, self.versions.positions().last_schema)
-        self.apply_result = ApplyResult(ApplyStatus.APPLIED, reserved=reserved)
-
-    # Versions, against which later entries are certified
-
-    def record(self) -> None:
-        for name, keys in self.written.items() if self.is_certified else ():  # PostgreSQL has checked a command's rows
-            try:
-                table_schema = self.schema.table(name)
-            except KeyError:  # this entry has dropped the table
-                continue
-            if table_schema.has_deferrable:
-                written = None if table_schema.hidden_key or name in self.many else sorted(keys)
-                if violated := violated_constraint(self.cursor, table_schema, written):
-                    raise Refused(ApplyStatus.UNIQUE_CONFLICT, _DUPLICATE.format(violated))
-        super().record()
+    def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
+        """The primary has accepted the transaction, so no entry explains why this host does not."""
+        tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
+        table, key = row or (tables, None)
+        return Unexplained(table, key, reason) if self.is_certified else None

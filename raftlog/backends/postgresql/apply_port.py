@@ -18,17 +18,18 @@ from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.pipeline import MetadataCursor
 from raftlog.backends.postgresql.setup import READ_ONLY
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.backends.transaction import State
+from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult
-from raftlog.state_machine.transactions.write_set import Notifications, decode_write_set
+from raftlog.state_machine.transactions.write_set import CommandResult, Notifications, decode_write_set
 
 
 class ApplyPort(BaseApplyPort):
     """Applies log entries through a PostgreSQL connection. BaseApplyPort documents the methods."""
 
     _transaction: StatementInterceptor
+    queues_commands = True
 
     def __init__(self, interceptor: StatementInterceptor) -> None:
         super().__init__(interceptor)
@@ -45,16 +46,16 @@ class ApplyPort(BaseApplyPort):
                     "Have a superuser run `GRANT SET ON PARAMETER session_replication_role TO <role>` (PostgreSQL 15 "
                     "or newer), or connect as a superuser."
                 ) from error
-        interceptor.applying()
+        interceptor.applies = True
 
     def cancel_blockers(self) -> None:
         """Start cancelling local transactions that block this connection."""
         interceptor = self._transaction
         interceptor.connection.prepare_threshold = 2
-        with interceptor.internal():
-            interceptor._cursor.execute("SET statement_timeout = 0; SET lock_timeout = 0; SET transaction_timeout = 0"
-                                    if interceptor.connection.info.server_version >= 170000
-                                    else "SET statement_timeout = 0; SET lock_timeout = 0")  # fmt: skip
+        interceptor.execute_internally("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off")
+        if interceptor.connection.info.server_version >= 170000:
+            interceptor.execute_internally("SET transaction_timeout = 0")
+        interceptor.applier.node_id = load_settings().node_id
         interceptor.applier.on_error = partial(rule_out_unfinished, interceptor.connection)
         interceptor.unblocker = Unblocker(interceptor.connection)
         interceptor.unblocker.start()
@@ -102,22 +103,10 @@ class ApplyPort(BaseApplyPort):
                     raise RetryBatch(Mode.TOGETHER)
             return interceptor.applier.apply(index, write_set, mode)
 
-    def before_command(self) -> None:
-        if self._transaction.applier.notified and self._transaction.state is State.OPEN:
-            raise RetryBatch(Mode.TOGETHER)
-
-    def record(self, index: int) -> None:
-        interceptor = self._transaction
-        interceptor.applier.effects = b"", []
-        with interceptor.internal():
-            if interceptor.context.has_settings():  # the command's role or time zone must not leak into later work
-                interceptor.applier.enter()
-            if not interceptor.capture.has_changes:
-                return
-            changes, table_schemas = interceptor.capture.read()
-            if (first := next(changes, None)) is not None:
-                interceptor.applier.record_captured(index, chain([first], changes), table_schemas)
-            interceptor.restart_capture()
+    def take_command_result(self) -> CommandResult | None:
+        applier = self._transaction.applier
+        found, applier.command_result = applier.command_result, None
+        return found
 
     def was_changed_elsewhere(self) -> bool:
         """Detect writes by a superuser who disabled triggers. The raftlog_watch trigger fires regardless."""

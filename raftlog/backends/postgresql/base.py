@@ -17,7 +17,7 @@ from psycopg import IsolationLevel
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
-from raftlog.backends.postgresql import overrides
+from raftlog.backends.postgresql import gate, overrides
 from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.pooling import NEEDS_DIRECT, direct_parameters, is_node_thread
@@ -36,7 +36,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     SchemaEditorClass = overrides.DatabaseSchemaEditor
     creation_class = overrides.DatabaseCreation
     introspection_class = overrides.DatabaseIntrospection
-    ops_class = overrides.DatabaseOperations
     apply_port_class = ApplyPort
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
@@ -70,15 +69,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return self._intercept(connection)
 
     def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
-        with psycopg.Cursor(connection) as cursor:
-            schema, database, connection.has_pooler = start_session(cursor)
         connection.server_cursor_factory = guarded.NamedServerBindingCursor
+        parameters = {name: value for name, value in self.get_connection_params().items() if name != "autocommit"}
         connection.interceptor = StatementInterceptor(
-            connection,
-            log_for(self.alias),
-            max_bytes=max_transaction_bytes(),
-            schema=schema,
-            database=database,
+            connection, log_for(self.alias), parameters, max_bytes=max_transaction_bytes()
         )
         return connection
 
@@ -103,10 +97,15 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return self.settings_dict["OPTIONS"].get("server_side_binding") is True
 
     def ensure_connection(self) -> None:
-        # The connection may have been terminated because its transaction blocked the log (unblocker.py).
+        # The connection may have been terminated because it blocked the log, or because the primary has changed.
         if self.connection is not None and self.connection.closed and not self.in_atomic_block:
             self.close()
         super().ensure_connection()
+
+    def close_if_unusable_or_obsolete(self) -> None:
+        if self.connection is not None and self.connection.closed:  # or ensure_connection() would connect again
+            self.close()
+        super().close_if_unusable_or_obsolete()
 
     def _savepoint_rollback(self, sid: str) -> None:
         """Leave a conflict to the next statement or the commit. atomic() would swallow it, and roll back silently."""
@@ -115,11 +114,22 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def apply_port(self) -> ApplyPort:
         port: ApplyPort = super().apply_port()
-        port.cancel_blockers()
+        with self.wrap_database_errors:
+            port.cancel_blockers()
         return port
 
     def unblocking(self, raw: psycopg.Connection[Any]) -> contextlib.AbstractContextManager[None]:
         return Unblocker(raw).watching()
+
+    def begin_consistent(self, raw: psycopg.Connection[Any]) -> None:
+        gate.begin_consistent(lambda sql: raw.execute(sql.encode()))
+
+    def end_transactions(self, raw: psycopg.Connection[Any]) -> None:
+        gate.Gate(raw).close()
+
+    def note_replaced(self, raw: psycopg.Connection[Any]) -> None:
+        if raw.execute("SELECT WHERE to_regclass('raftlog.markers') IS NOT NULL").rowcount:
+            raw.execute(f"DELETE FROM raftlog.markers; {gate.SCHEMA_CHANGES}".encode())
 
     def table_reader(self) -> TableReader:
         return TableReader({**self.get_connection_params(), **direct_parameters(), "cursor_factory": psycopg.Cursor})
@@ -156,7 +166,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self.ensure_connection()
         if self.connection.has_pooler and not self.local_transaction.log.holds_write_lock:
             raise ApplyStopped(NEEDS_DIRECT)
-        return super().open_apply_port()
+        with self.wrap_database_errors:  # the node survives only Django's errors
+            return super().open_apply_port()
 
     def direct_parameters(self) -> dict[str, Any]:
         return direct_parameters()

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Final
 
 from django.db.utils import OperationalError
 from psycopg import Cursor
@@ -22,6 +22,7 @@ from psycopg.errors import Diagnostic
 
 from raftlog.backends.postgresql.setup import CAPTURED
 from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
 from raftlog.state_machine.transactions.spool import Spool
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
@@ -32,34 +33,24 @@ from raftlog.state_machine.transactions.write_set import (
     Notifications,
     Replay,
     SearchPath,
-    SequenceState,
     Statement,
 )
 
-Note = Statement | Replay | SequenceState | Notifications
+Note = Statement | Replay | Notifications
 _PER_STEP: Final = 250  # notifications, each of up to 8 kB
-START: Final = "set_config('raftlog.rows', '+', true), set_config('raftlog.chunk', '', true)"
+START: Final = "SET LOCAL raftlog.rows = '+'; SET LOCAL raftlog.chunk = ''"  # it takes no snapshot
 ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
 _HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) (\d+) ")
 
 
-Change = tuple[str, int, str, str]  # kind, OID of the table, old row, new row: see _changes()
-
-
-class Mark(NamedTuple):
-    """A point in the capture: a row of ROWS."""
-
-    rows: str
-    chunk: str
-
-
-def _changes(rows: str, position: int = 1) -> Iterator[tuple[str, int, str, str, str]]:
+def _changes(rows: str) -> Iterator[tuple[str, int, str, str, str]]:
     """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row, search path.
 
     Kinds: I, U or D for a row, T for a truncated table, and S for a note, whose number replaces the OID.
     A notification is note 0, with its channel and payload in place of the rows.
     """
+    position = 1
     while position < len(rows):
         match = _HEADER.match(rows, position)
         assert match is not None, "another program has written raftlog.rows; leave that setting to raftlog"
@@ -108,6 +99,11 @@ class Capture:
     def _position(self, number: str) -> int:
         return bisect_left(self._numbers, int(number)) if number else -1
 
+    @property
+    def is_small(self) -> bool:
+        """Whether the changes are certain to fit in one entry."""
+        return self._chunks.size < FRAGMENT_BYTES // 4
+
     def note(self, what: Note) -> None:
         """Note a statement among the captured rows."""
         self._last_note += 1
@@ -119,10 +115,9 @@ class Capture:
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Wrap a statement that runs on every host, so that its rows are not captured."""
-        row = self._cursor.execute("SELECT current_setting('raftlog.rows'), set_config('raftlog.rows', '-', true)")
-        ((held, _),) = row.fetchall()
+        self._cursor.execute("SET LOCAL raftlog.rows_left = '-'")
         yield
-        self._cursor.execute("SELECT set_config('raftlog.rows', %s, true)", (held,))
+        self._cursor.execute("SET LOCAL raftlog.rows_left = ''")
 
     def before_statement(self) -> None:
         """Resolve the schemas of the rows captured so far, because the next statement may change them."""
@@ -131,15 +126,11 @@ class Capture:
                 pass
         self._schema.forget()
 
-    def read(self) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
-        """Return all changes, and the table schemas that they refer to by number. Use them inside the transaction.
+    def parse(self, rows: str, last_chunk: str) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
+        """Return all changes up to a row of ROWS, and the table schemas that they refer to by number.
 
         The schemas are added while the changes are iterated.
         """
-        return self.parse(*self._cursor.execute(ROWS).fetchall()[0])
-
-    def parse(self, rows: str, last_chunk: str) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
-        """As read(), from a row of ROWS."""
         table_schemas: dict[int, TableSchema] = {}
         return self._parse(rows, last_chunk, table_schemas), table_schemas
 
@@ -164,26 +155,20 @@ class Capture:
         sent = list(notified)
         yield from (Notifications(sent[start : start + _PER_STEP]) for start in range(0, len(sent), _PER_STEP))
 
-    def between(self, start: Mark | None, end: Mark) -> Iterator[Change]:
-        """Yield the changes to rows after `start` (None: all), without those that were rolled back."""
-        return (change[:4] for change in self._all_between(start, end) if change[0] != "S")
-
-    def _all_between(self, start: Mark | None, end: Mark) -> Iterator[tuple[str, int, str, str, str]]:
+    def _all(self, rows: str, chunk: str) -> Iterator[tuple[str, int, str, str, str]]:
         if self._failure is not None:
             raise self._failure
-        start = start or Mark("+", "")
-        positions, position, first = array("q"), self._position(end.chunk), self._position(start.chunk)
-        while position > first:
+        positions, position = array("q"), self._position(chunk)
+        while position >= 0:
             positions.append(position)
             position = self._previous[position]
-        texts = chain((self._chunks[position].decode() for position in reversed(positions)), [end.rows])
-        yield from _changes(next(texts), len(start.rows))  # it begins with the text at `start`
-        yield from chain.from_iterable(map(_changes, texts))
+        texts = chain((self._chunks[position].decode() for position in reversed(positions)), [rows])
+        return chain.from_iterable(map(_changes, texts))
 
     def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
         """Yield each change that was not rolled back, with its note or its table's schema at the time."""
         last_statement = 0
-        for kind, number, before, after, path in self._all_between(None, Mark(rows, chunk)):
+        for kind, number, before, after, path in self._all(rows, chunk):
             if kind == "S":
                 if isinstance(self._notes[number], Statement):
                     last_statement = number

@@ -2,6 +2,9 @@
 
 The nodes build it under a temporary name (node/index_builder.py). A schema entry then renames it, which takes no time
 and no lock on the table. A host that has no such index builds one when it applies that entry.
+
+DROP INDEX CONCURRENTLY is the reverse: an entry gives the index a temporary name, and then the primary drops it. The
+other nodes drop theirs in the background, as the primary's node does if the application dies first.
 """
 
 from __future__ import annotations
@@ -36,6 +39,9 @@ SELECT oid::regclass::text FROM pg_class WHERE relkind = 'i' AND starts_with(rel
 _EXISTS: Final = """
 SELECT FROM pg_class WHERE relname = %s
     AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = %s::regclass)"""
+_TO_DROP: Final = """
+SELECT relnamespace::regnamespace::text, indisunique OR indisexclusion OR relkind <> 'i'
+FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE c.oid = to_regclass(%s)"""
 # The node may drop the index at any time, but not once it has been renamed.
 _ADOPT: Final = SQL("""DECLARE built oid; old text;
 BEGIN
@@ -67,7 +73,7 @@ class ConcurrentIndex:
         start += words[start] == "ONLY"
         end = min(start + 2 * (words[start + 1] == "."), len(words) - 1)
         self._table = sql[words.tokens[min(start, end)].start : words.tokens[end].stop]
-        self.obstacle = ""
+        self.obstacle = self.removal = ""
         if words[0] != "CREATE":
             self.obstacle = "only an index can be built ahead of the log"
         elif words[1] == "UNIQUE":
@@ -79,6 +85,18 @@ class ConcurrentIndex:
         """Return whether the name is taken, so that the statement will fail or do nothing."""
         name = self._name.text.lower() if self._name.kind == Kind.WORD else self._name.text
         return bool(cursor.execute(_EXISTS, (name, self._table)).rowcount)
+
+    def renaming(self, cursor: psycopg.Cursor[Any]) -> str:
+        """For a DROP, return the statement that renames the index, or "" if it needs a lock on its table."""
+        words = Words(postgresql_tokens(self._sql))
+        name = self._sql[words.tokens[min(5 if words[3] == "IF" else 3, len(words) - 1)].start :].rstrip("; \n")
+        is_plain = words[1] == "INDEX" and not words.has(("CASCADE", "RESTRICT", ","))
+        found = cursor.execute(_TO_DROP, (name,)).fetchall() if is_plain else []
+        if not found or found[0][1]:
+            self.obstacle = "it is not a plain DROP of an index that enforces nothing" if found or not is_plain else ""
+            return ""
+        self.removal = f"DROP INDEX CONCURRENTLY IF EXISTS {found[0][0]}.{self._temporary}"
+        return f"ALTER INDEX {name} RENAME TO {self._temporary}"
 
     def build(self, settings: dict[str, str], after: int) -> dict[str, str]:
         """Have all nodes build the index. Returns those that have not, with the reasons. May set `obstacle`."""

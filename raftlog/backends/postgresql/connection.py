@@ -7,51 +7,51 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 import psycopg
 from django.db.backends.postgresql import base as stock
 from psycopg.generators import PQGen  # type: ignore[attr-defined]
+from psycopg.pq import TransactionStatus
 
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
-from raftlog.backends.postgresql.locking_clauses import ADDED_COLUMN
+from raftlog.backends.postgresql.sessions import Session, WatchedConnection
 from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
-
-_ADDED: Final = ADDED_COLUMN.encode()
 
 
 class GuardedCursor:
     """A mixin for Django's cursors that passes each statement to StatementInterceptor to be run or rejected."""
 
     connection: Connection
-    hides_columns = False  # whether a result may have columns that raftlog has added. The interceptor sets it
+    _first_interceptor: StatementInterceptor | None = None
+    _own_adapters: Any = None  # as the application has made them, once a session has needed others
 
-    def _shown_columns(self) -> int | None:
-        result: Any = self.pgresult if self.hides_columns else None  # type: ignore[attr-defined]
-        return next((at for at in range(result.nfields if result else 0) if result.fname(at) == _ADDED), None)
+    def use_session(self, session: Session) -> None:
+        """Run the next statement in this session. A named cursor also fetches from it."""
+        cursor: Any = self
+        if cursor._conn is not session.connection:
+            cursor._conn, cursor._pgconn, cursor._last_query = session.connection, session.connection.pgconn, None
+        own = self._own_adapters or cursor._adapters
+        if session.status is not TransactionStatus.INERROR and (adapted := session.adapt(own)) is not cursor._adapters:
+            self._own_adapters, cursor._adapters, cursor._last_query = own, adapted, None
 
     @property
-    def description(self) -> Any:
-        columns = super().description  # type: ignore[misc]
-        return columns[: self._shown_columns()] if columns and self.hides_columns else columns
-
-    def _make_row_maker(self) -> Any:
-        make_row = super()._make_row_maker()  # type: ignore[misc]
-        shown = self._shown_columns() if self.hides_columns else None
-        return make_row if shown is None else lambda values: make_row(values[:shown])
+    def _interceptor(self) -> StatementInterceptor:
+        """Its session on the primary may have ended, or may serve another connection by now."""
+        self._first_interceptor = self._first_interceptor or self.connection.interceptor
+        return self._first_interceptor
 
     def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
         run = super().execute  # type: ignore[misc]
-        self.connection.interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
+        self._interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
         return self
 
     def executemany(self, query: Any, params_seq: Iterable[Any], **keywords: Any) -> None:
         run = super().executemany  # type: ignore[misc]
         rows = list(params_seq)
-        self.connection.interceptor.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords), is_many=True)
+        self._interceptor.execute(query, None, self, lambda sql, _: run(sql, rows, **keywords), is_many=True)
 
     def stream(self, query: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
         # Other statements may run between two rows, so all rows are fetched at once.
@@ -60,9 +60,7 @@ class GuardedCursor:
 
     @contextmanager
     def copy(self, statement: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
-        copy = partial(super().copy, statement, params, **keywords)  # type: ignore[misc]
-        interceptor = self.connection.interceptor
-        with interceptor.copying(statement) as info, interceptor.sequences.copying(info, self, copy) as opened:
+        with self._interceptor.copying(statement, self), super().copy(statement, params, **keywords) as opened:  # type: ignore[misc]
             yield opened
 
 
@@ -89,8 +87,11 @@ def _guard_for(own: type) -> type:
     return type(base.__name__, (GuardedCursor, base), {})
 
 
-class Connection(psycopg.Connection):
-    """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends."""
+class Connection(WatchedConnection):
+    """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends.
+
+    The session on the primary has this class too, and shares the interceptor.
+    """
 
     interceptor: StatementInterceptor  # set by DatabaseWrapper._intercept(), once
     has_pooler = False  # likewise: whether it goes through PgBouncer or the like (pooling.py)
@@ -126,8 +127,20 @@ class Connection(psycopg.Connection):
 
     def close(self) -> None:
         super().close()
-        if hasattr(self, "interceptor"):
+        if hasattr(self, "interceptor") and self.interceptor.connection is self:
             self.interceptor.close()
+
+    @property
+    def info(self) -> psycopg.ConnectionInfo:
+        """In a transaction, that of the session on the primary."""
+        is_routed = hasattr(self, "interceptor") and not self.interceptor.internal_depth
+        return psycopg.ConnectionInfo((self.interceptor.session.connection if is_routed else self).pgconn)
+
+    def cancel(self) -> None:
+        psycopg.Connection.cancel(self.interceptor.session.connection)
+
+    def cancel_safe(self, *, timeout: float = 30.0) -> None:
+        psycopg.Connection.cancel_safe(self.interceptor.session.connection, timeout=timeout)
 
     def _check_open(self) -> None:
         if self.closed:

@@ -6,19 +6,36 @@ for a connection that a blocked application holds. Its connections therefore byp
 
 from __future__ import annotations
 
+import os
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
+from django.db import connections
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from raftlog.conf import Problem, SettingsError, load_settings
 
 NEEDS_DIRECT: Final = (
     "the connection to PostgreSQL goes through a pooler such as PgBouncer, but the node needs sessions of its own. Set "
     "RAFTLOG['DIRECT_CONNECTION'] to the parameters that reach the server itself, for example 'port=5432'"
+)
+_LOCAL: Final = re.compile(r"[/@]|localhost$|127\.|::1$")
+_ACROSS_HOSTS: Final = {
+    "connect_timeout": 2,
+    "keepalives_idle": 5,
+    "keepalives_interval": 1,
+    "keepalives_count": 5,
+    "tcp_user_timeout": 10_000,  # keepalives are not sent while data is unacknowledged
+}
+# The server should soon notice that a host is gone, because its sessions hold locks.
+KEEP_ALIVE: Final = (
+    "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 5; "
+    "SET tcp_user_timeout = 10000"
 )
 
 
@@ -31,6 +48,26 @@ def direct_parameters() -> dict[str, Any]:
         raise SettingsError([Problem("E004", "DIRECT_CONNECTION", message, "Use the form 'port=5432'.")]) from None
 
 
+def published_address(alias: str) -> str:
+    """Return the host, port and name by which other hosts reach this host's database, as a libpq connection string."""
+    settings = load_settings()
+    own = connections[alias].get_connection_params() | direct_parameters()
+    host = str(own.get("host") or os.environ.get("PGHOST", ""))
+    member = urlsplit(settings.members.get(settings.node_id) or settings.address).hostname or ""
+    if not host or (_LOCAL.match(host) and not _LOCAL.match(member)):
+        host = member
+    elif host.startswith(("/", "@")):  # a socket, and a member on this machine
+        host = "localhost"
+    found = {"host": host, "port": own.get("port") or os.environ.get("PGPORT", 5432), "dbname": own.get("dbname")}
+    return make_conninfo(**found | conninfo_to_dict(settings.published_connection))  # type: ignore[arg-type]
+
+
+def parameters_for(own: dict[str, Any], address: str) -> dict[str, Any]:
+    """Return the parameters for another host's server, with this host's credentials and TLS options."""
+    kept = {name: value for name, value in own.items() if name != "hostaddr"}
+    return _ACROSS_HOSTS | kept | conninfo_to_dict(address)
+
+
 def is_node_thread() -> bool:
     return threading.current_thread().name.startswith("raftlog-")
 
@@ -40,9 +77,9 @@ def has_pooler(connection: psycopg.Connection[Any]) -> bool:
 
 
 @contextmanager
-def read_only(cursor: psycopg.Cursor[Any], *, in_transaction: bool = False) -> Iterator[None]:
+def read_only(cursor: psycopg.Cursor[Any]) -> Iterator[None]:
     """Keep a statement in autocommit mode from writing. Without a pooler, the session's default does that."""
-    if not (in_transaction or has_pooler(cursor.connection)):
+    if not has_pooler(cursor.connection):
         yield
         return
     cursor.execute("BEGIN READ ONLY")

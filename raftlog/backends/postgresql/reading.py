@@ -12,6 +12,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.rows import tuple_row
 
+from raftlog.backends.postgresql.gate import begin_consistent
 from raftlog.backends.postgresql.pipeline import Pipeline
 from raftlog.backends.postgresql.row_text import Image, fields
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
@@ -46,7 +47,7 @@ class TableReader:
 
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
-        self._cursor.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        begin_consistent(lambda sql: self._cursor.execute(sql.encode()))
         try:
             self._cursor.execute(SEARCH_EVERY_SCHEMA)  # to plan any query, PostgreSQL reads the functions of indexes
             yield Snapshot(self._cursor, self._schema)
@@ -98,8 +99,9 @@ class Snapshot(BaseSnapshot):
 
     def last_written(self, table: str, key: list[Any]) -> int:
         table_schema = self.table_schema(table)
-        is_view = table_schema is not None and table_schema.is_view  # no versions, but REFRESH is a schema entry
-        return self._versions.positions().last_schema if is_view else super().last_written(table, key)
+        if table_schema is not None and table_schema.is_view:  # no versions, but REFRESH is a schema entry
+            return self._versions.positions().last_schema
+        return self._versions.table(table).changed  # rows have no versions of their own
 
     def _computed(self, table_schema: Table) -> dict[str, str]:
         return {} if table_schema.is_view else computed_by_postgresql(self._cursor, table_schema.sql_name)

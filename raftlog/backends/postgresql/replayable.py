@@ -6,13 +6,14 @@ These functions run in the connection's thread, inside its transaction.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 import psycopg
 
 from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
-from raftlog.backends.postgresql.table_schema import REPLICATED, Schema, Table
+from raftlog.backends.postgresql.settings import query
+from raftlog.backends.postgresql.table_schema import REPLICATED, Schema
 from raftlog.state_machine.tokens import Kind, Words, postgresql_tokens
 from raftlog.state_machine.transactions.write_set import Replay
 
@@ -59,7 +60,7 @@ def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: d
     expressions = [Words(postgresql_tokens(text)) for node in nodes for text in _expressions(node)]
     if len(plan) != 1 or not relations or computes(cursor, words, *expressions):
         return None
-    found = cursor.execute(_RELATIONS.encode(), [list(names) for names in zip(*relations, strict=True)]).fetchall()
+    found = query(cursor, _RELATIONS, *map(list, zip(*relations, strict=True)))
     if not all(is_plain for _, _, is_plain, _ in found):
         return None
     target = schema.table(schema.name(*relations[0]))
@@ -68,7 +69,9 @@ def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: d
     columns = proved_columns(words, target, schema.find)
     if columns is None:
         return None
-    reads = {schema.name(*relation) for relation in relations} | _referenced(target, words[0], columns)
+    reads = {schema.name(*relation) for relation in relations} | schema.referenced(
+        target, is_parent=words[0] == "DELETE"
+    )
     if not all(map(schema.find, reads)):  # a foreign key refers to a partitioned table
         return None
     return Replay(target.name, OPERATIONS[words[0]], sql, [], settings, sorted(reads), columns)
@@ -87,19 +90,11 @@ def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
                 calls.add(name_at(words, position))
         names |= _names(words)
     parameters = (list(calls), _BY_SETTINGS, list(names))
-    return bool(names & _VARYING_NAMES or cursor.execute(_COMPUTING.encode(), parameters).fetchall())
+    return bool(names & _VARYING_NAMES or query(cursor, _COMPUTING, *parameters))
 
 
 def _names(words: Words) -> set[str]:
     return {name_at(words, at) for at, token in enumerate(words.tokens) if token.kind in (Kind.WORD, Kind.NAME)}
-
-
-def _referenced(target: Table, verb: str, columns: Iterable[int]) -> set[str]:
-    """Return the tables in which PostgreSQL checks the foreign keys of the changed rows."""
-    if verb == "DELETE":
-        return {key.table for key in target.referring}
-    written = {target.columns[position] for position in columns}
-    return {key.parent for key in target.foreign_keys if verb == "INSERT" or not written.isdisjoint(key.columns)}
 
 
 def _clock_calls(words: Words) -> Iterator[range]:

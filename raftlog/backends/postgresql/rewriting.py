@@ -1,10 +1,9 @@
-"""Puts raftlog's functions in place of those whose effects the local server does not show.
+"""Puts raftlog.pg_notify() in place of NOTIFY and pg_notify() (notifications.py).
 
-These are NOTIFY and pg_notify() (notifications.py), and the functions that release advisory locks (advisory.py). They
-are replaced in a statement as it is sent, and in the stored definition of a function, view or rule. Every host rewrites
-those in the same way.
+They are replaced in a statement as it is sent, and in the stored definition of a function, view or rule. Every host
+rewrites those in the same way.
 
-These functions run in the connection's thread. Rules: notifications, statement locks.
+These functions run in the connection's thread. Rule: notifications.
 """
 
 from __future__ import annotations
@@ -19,10 +18,8 @@ import psycopg
 from raftlog.state_machine.tokens import Kind, Token, Words, postgresql_tokens
 from raftlog.state_machine.transactions.table_schema import quoted
 
-_NAMES: Final = ("pg_notify", "pg_advisory_unlock", "pg_advisory_unlock_shared", "pg_advisory_unlock_all")
-_ANY_NAME: Final = "|".join(_NAMES)
-_CALLS: Final = rf"(?<![\w.])(?:pg_catalog\.)?({_ANY_NAME})\s*\("
-_MENTIONS: Final = re.compile(rf"\b(notify|{_ANY_NAME})\b", re.IGNORECASE)
+_CALLS: Final = r"(?<![\w.])(?:pg_catalog\.)?(pg_notify)\s*\("
+_MENTIONS: Final = re.compile(r"\b(pg_)?notify\b", re.IGNORECASE)
 _NOTIFY: Final = "raftlog.pg_notify"
 _WRAPPER: Final = "raftlog.rewritten"
 _EMPTY: Final = "raftlog.no_rows"
@@ -56,16 +53,16 @@ _ACTION: Final = f"INSERT INTO {_EMPTY} SELECT WHERE false HAVING {_NOTIFY}({{}}
 # An action of the same kind as the statement could replace its row count.
 _ACTION_ON_INSERT: Final = f"WITH raftlog_notify AS ({_ACTION}) DELETE FROM {_EMPTY} WHERE false"
 
-# The definitions that may call one of the functions in a schema, each with its body if that is a string. The project's
+# The definitions that may call pg_notify() of a schema, each with its body if that is a string. The project's
 # objects have OIDs from 16384.
-_DEFINITIONS: Final = rf"""
+_DEFINITIONS: Final = r"""
 WITH sought (call) AS (
-    SELECT ':utilityStmt \{{NOTIFY|:funcid (' || string_agg(oid::text, '|') || ') ' FROM pg_proc
-    WHERE proname = ANY('{{{",".join(_NAMES)}}}') AND pronamespace = to_regnamespace(%s))
+    SELECT ':utilityStmt \{NOTIFY|:funcid (' || string_agg(oid::text, '|') || ') ' FROM pg_proc
+    WHERE proname = 'pg_notify' AND pronamespace = to_regnamespace(%s))
 SELECT pg_get_functiondef(p.oid), CASE WHEN prosqlbody IS NULL THEN prosrc END, lanname::text
 FROM pg_proc p JOIN pg_language l ON l.oid = prolang, sought
 WHERE p.oid >= 16384 AND CASE WHEN lanname NOT IN ('c', 'internal') AND pg_has_role(proowner, 'USAGE')
-    THEN pronamespace <> to_regnamespace('raftlog') AND (prosrc ~* 'notify|advisory_unlock' OR prosqlbody::text ~ call)
+    THEN pronamespace <> to_regnamespace('raftlog') AND (prosrc ~* 'notify' OR prosqlbody::text ~ call)
     END
 UNION ALL SELECT 'CREATE OR REPLACE' || substr(pg_get_ruledef(r.oid), length('CREATE') + 1), NULL, 'rule'
 FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class, sought
@@ -76,22 +73,15 @@ def _literal(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
-def notifies(words: Words) -> bool:
-    """Return whether a statement itself has a NOTIFY or a call of pg_notify()."""
-    calls = (position for position in range(len(words)) if words.text(position) == "pg_notify")
-    return words[0] == "NOTIFY" or any(_is_call(words, position) for position in calls)
-
-
 def is_rewritten(words: Words) -> bool:
-    """Return whether a statement needs rewritten(). One that only unlocks cannot have taken those locks itself."""
+    """Return whether a statement needs rewritten()."""
     if words[0] == "DO":
         return any(token.kind == Kind.STRING and _MENTIONS.search(token.text) for token in words.tokens)
-    calls = {_is_call(words, position) for position in range(len(words)) if words[position + 1] == "("}
-    return calls == {True, False} or notifies(words)
+    return words[0] == "NOTIFY" or any(_is_call(words, position) for position in range(len(words)))
 
 
 def _is_call(words: Words, position: int) -> bool:
-    if words.text(position) not in _NAMES or words[position + 1] != "(":
+    if words.text(position) != "pg_notify" or words[position + 1] != "(":
         return False
     return position < 2 or words[position - 1] != "." or words.text(position - 2) == "pg_catalog"
 
@@ -181,7 +171,7 @@ def _restored(sql: str, language: str) -> str:
             channel, *payload = (token for token in tokens if token.kind == Kind.STRING)
             action = ", ".join([f"NOTIFY {quoted(channel.text)}", *(sql[each.start : each.stop] for each in payload)])
             sql = sql[: tokens[0].start] + action + sql[tokens[-1].stop :]
-    return re.sub(rf"(?i)raftlog\.({_ANY_NAME})\b", r"\1", sql).replace(_WRAPPER, "")
+    return re.sub(r"(?i)raftlog\.(pg_notify)\b", r"\1", sql).replace(_WRAPPER, "")
 
 
 def rewrite_definitions(cursor: psycopg.Cursor[Any]) -> None:

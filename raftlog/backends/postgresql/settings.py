@@ -15,11 +15,13 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 import psycopg
+from psycopg.sql import quote
 
 _AFFECTS_RESULTS: Final = """
 s.context IN ('user', 'superuser') AND (s.category LIKE 'Client Connection Defaults / Statement Behavior'
     OR s.category LIKE 'Client Connection Defaults / Locale and Formatting'
-    OR s.category LIKE 'Version and Platform Compatibility%' OR s.category = 'Customized Options')
+    OR s.category LIKE 'Version and Platform Compatibility%' OR s.category = 'Customized Options'
+    OR s.name = 'allow_system_table_mods')
 AND s.name NOT IN ('client_encoding', 'client_min_messages', 'session_replication_role', 'event_triggers')
 AND s.name !~ '(_timeout$|^(default_)?transaction_|^vacuum_|^lc_|^raftlog\\.)'"""
 _READ: Final = f"""
@@ -36,6 +38,20 @@ SELECT set_config(s.name, coalesce(given.value, s.boot_val), %s)
 FROM pg_settings s LEFT JOIN given ON given.name = s.name
 WHERE s.setting IS DISTINCT FROM coalesce(given.value, s.boot_val) AND {_AFFECTS_RESULTS.replace("%", "%%")}
 UNION ALL SELECT count(*)::text FROM own"""
+RESET: Final = "RESET SESSION AUTHORIZATION; RESET ALL"
+# Servers may have other defaults for the time zone and the encoding. The role comes last, as it may lack privileges.
+_SESSION: Final = """
+SELECT name, current_setting(CASE name WHEN 'jit' THEN 'raftlog.jit' ELSE name END, true) FROM (
+    SELECT 0, name FROM pg_settings WHERE (source = 'session' OR name IN ('TimeZone', 'client_encoding'))
+        AND context IN ('user', 'superuser') AND name !~ '^transaction_(isolation|read_only|deferrable)'
+    UNION SELECT 0, unnest(%s::text[])
+    UNION SELECT 1, 'session_authorization' WHERE session_user <> (SELECT usename FROM pg_stat_get_activity(
+        pg_backend_pid()) a JOIN pg_user ON pg_user.usesysid = a.usesysid)
+    UNION SELECT 2, 'role' ORDER BY 1) AS made (step, name) WHERE current_setting(name, true) IS NOT NULL"""
+_WITHOUT_JIT: Final = (
+    "SELECT set_config('raftlog.jit', current_setting('jit'), true), set_config('jit', 'off', true); {}; "
+    "SELECT set_config('jit', current_setting('raftlog.jit'), true)"
+)
 _ROLE: Final = "SELECT set_config('role', %s, %s)"
 _OWN_NAME: Final = re.compile(r"\b[A-Za-z_]\w*\.[A-Za-z_]\w*\b")
 _SETS: Final = re.compile(r"\bset", re.IGNORECASE)
@@ -52,8 +68,7 @@ def own_names(sql: str, parameters: Any) -> set[str]:
 
 def read(cursor: psycopg.Cursor[Any], names: Iterable[str]) -> dict[str, str]:
     """Return the settings for the next statement. `names` are custom settings that the project may have set."""
-    found = cursor.execute(_READ.encode(), (sorted(names),)).fetchall()
-    return {name: value for name, value in found if value is not None}
+    return {name: value for name, value in query(cursor, _READ, sorted(names)) if value is not None}
 
 
 def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str], *, lasting: bool = False) -> None:
@@ -61,3 +76,19 @@ def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str], *, lasting
     cursor.execute(_SET.encode(), (list(settings), list(settings.values()), not lasting, not lasting))
     if "role" in settings:
         cursor.execute(_ROLE, (settings["role"], not lasting))
+
+
+def copy_session(source: psycopg.Cursor[Any], target: psycopg.Cursor[Any], names: Iterable[str]) -> None:
+    """Give one session the settings that were made in another. Neither is in a transaction."""
+    sets = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in query(source, _SESSION, list(names))]
+    target.execute(f"{RESET}; SELECT {', '.join(sets)}".encode())
+
+
+def query(cursor: psycopg.Cursor[Any], sql: str, *parameters: object) -> list[Any]:
+    """Return the rows of one of raftlog's queries, without JIT.
+
+    A setting such as `enable_seqscan = off` inflates their costs, and compiling one then takes seconds.
+    """
+    merged = psycopg.ClientCursor(cursor.connection).mogrify(sql, parameters) if parameters else sql
+    cursor.execute(_WITHOUT_JIT.format(merged).encode(cursor.connection.info.encoding)).nextset()
+    return cursor.fetchall()

@@ -21,7 +21,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql import advisory, lock_functions, notifications, rewriting, sequence_functions
+from raftlog.backends.postgresql import gate, notifications, rewriting, sequences
 from raftlog.backends.postgresql.table_schema import REPLICATED
 
 # SQLSTATEs of the triggers' messages and of their error.
@@ -68,7 +68,7 @@ BEGIN
             format('table %s is replicated by raftlog: write to it through Django, with the raftlog backend',
                    relation::regclass);
     END IF;
-    IF held = '-' THEN  -- a statement that is replayed as such
+    IF held = '-' OR kind <> 'S' AND current_setting('raftlog.rows_left', true) = '-' THEN  -- replicated as SQL
         RETURN;
     END IF;
     IF held = '+' THEN  -- the first change since the last read: notify the client
@@ -101,6 +101,9 @@ DECLARE
     image text;
 BEGIN
     PERFORM raftlog.add('T', TG_RELID, NULL, NULL);
+    IF current_setting('raftlog.rows_left', true) = '-' THEN  -- replicated as SQL
+        RETURN NULL;
+    END IF;
     FOR image IN EXECUTE format('SELECT raftlog.row_text(t.*) FROM ONLY %s AS t', TG_RELID::regclass) LOOP
         PERFORM raftlog.add('D', TG_RELID, image, NULL);
     END LOOP;
@@ -124,7 +127,7 @@ END $$"""
 
 # The trigger runs after its statement, but its WHEN clause as each row is written. That clause also notes the
 # search_path, because raftlog.capture() has its own.
-_WHEN: Final = """WHEN (CASE WHEN current_setting('raftlog.rows', true) = '-' THEN false
+_WHEN: Final = """WHEN (CASE WHEN current_setting('raftlog.rows_left', true) = '-' THEN false
     WHEN coalesce(current_setting('raftlog.rows_left', true), '') <> '' AND NOT raftlog.count_down() THEN false
     ELSE set_config('raftlog.path', current_schemas(false)::text, true) IS NOT NULL END)""".replace("'", "''")
 
@@ -175,14 +178,18 @@ BEGIN
     END LOOP;
 END $$"""
 
+_COMMANDS: Final = (  # see state_machine/commands/queued.py
+    "CREATE TABLE IF NOT EXISTS raftlog_commands (key bytea PRIMARY KEY, entry_index bigint NOT NULL, "
+    "term bigint NOT NULL, log_time bigint NOT NULL, payload bytea NOT NULL)"
+)
+
 _STATEMENTS: Final = (
     *(_ADD, _CAPTURE, _CAPTURE_TRUNCATE, _ROW_TEXT, _COUNT_DOWN, _WATCH, _INSTALL, _MISPREDICTED),
-    *sequence_functions.STATEMENTS,
+    *gate.OBJECTS,
+    *sequences.FUNCTIONS,
     *rewriting.STATEMENTS,
     notifications.FUNCTION,
-    *advisory.FUNCTIONS,
-    lock_functions.KEY_TEXT.format(settings=_SETTINGS),
-    *lock_functions.OTHERS,
+    _COMMANDS,
 )
 # A digest of the functions that exist, and the schema's comment.
 _FUNCTIONS: Final = """
@@ -223,7 +230,7 @@ def own_schema(cursor: psycopg.Cursor) -> str:
 
 
 def start_session(cursor: psycopg.Cursor) -> tuple[str, str, bool]:
-    """Set up a new connection. Returns own_schema(), a name for the database (known.py), and whether it has a pooler.
+    """Set up a new connection. Returns own_schema(), a name for the database, and whether it has a pooler.
 
     A pooler announces a process ID of its own. Its mode cannot be detected, so no setting may be left in its sessions.
     """
@@ -258,14 +265,13 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         in_own_schema = "SELECT set_config('search_path', quote_ident(%s), true)", (own_schema(cursor),)
         cursor.execute(*in_own_schema)
         cursor.execute("CREATE SCHEMA IF NOT EXISTS raftlog")
-        # Its last value is the latest entry that changed the database, and is visible even from older snapshots.
-        cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.newest MINVALUE 0")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.chunks")
         cursor.execute("CREATE SEQUENCE IF NOT EXISTS raftlog.edits")
         _make_functions(cursor)
         cursor.execute("SELECT raftlog.install()")
         rewriting.rewrite_definitions(cursor)
         make_versions()
+        cursor.execute(f"{gate.SCHEMA_CHANGES} WHERE raftlog.schema_version() IS NULL".encode())
         cursor.execute(*in_own_schema)
         cursor.execute(_UNCOMPRESSED)
         cursor.execute(_GRANTS)

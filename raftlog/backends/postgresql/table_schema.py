@@ -1,4 +1,4 @@
-"""PostgreSQL table schemas, read from the catalog for capture and certification.
+"""PostgreSQL table schemas, read from the catalog for capture and apply.
 
 A table in the project's own schema is identified by its name, and any other by `schema.table`. A row image is the text
 of the row's columns in order, excluding generated columns. In a table without a primary key, the whole image identifies
@@ -11,103 +11,51 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import compress
-from typing import Any, Final, NamedTuple, TypeVar
-from uuid import UUID
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psycopg
-from psycopg.pq import TransactionStatus
 
-from raftlog.backends.postgresql.foreign_keys import FOREIGN_KEYS, Reference, both_sides
 from raftlog.backends.postgresql.row_text import Image, fields, record
+from raftlog.backends.postgresql.settings import query
 from raftlog.state_machine.transactions.table_schema import (
     OWN_TABLES_SQL,
     READ_ONLY_EXTENSION_SQL,
-    Definition,
-    ForeignKey,
     TableSchema,
     quoted,
 )
 
-Value = TypeVar("Value")
-
-# In these types, equal values have equal texts, so that a parameter names a row.
-_COMPARABLE: Final = {"int2": int, "int4": int, "int8": int, "varchar": str, "text": str, "uuid": UUID}
 _BUILT_IN_VALUE: Final = re.compile(r"pg_catalog\.(?!_?reg)")
 
 _TABLE: Final = """
-SELECT c.oid, n.nspname, c.relname, coalesce(root.relname, ''), c.relrowsecurity OR EXISTS (
+SELECT c.oid, n.nspname, c.relname, c.relrowsecurity OR EXISTS (
         SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal AND t.tgname NOT LIKE 'raftlog\\_%%')
-    OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relrowsecurity, c.relkind = 'm'
+    OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relkind = 'm'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-LEFT JOIN pg_class root ON c.relispartition AND root.oid = pg_partition_root(c.oid)
 WHERE c.relkind IN ('r', 'm') AND """
-# Nothing here depends on the session's search_path, so every host describes a table in the same way.
+# Nothing here depends on the session's search_path, so every host describes a table in the same way. Nothing locks
+# the table, as pg_get_expr() would: a commit runs this after PREPARE, and would wait for its own transaction.
 _COLUMNS: Final = """
 SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod),
-    quote_ident(tn.nspname) || '.' || quote_ident(t.typname), t.typname, a.attgenerated <> '', a.attidentity,
-    a.attidentity <> '' OR starts_with(coalesce(pg_get_expr(d.adbin, d.adrelid), ''), 'nextval('),
-    coalesce(k.collisdeterministic, true)
+    quote_ident(tn.nspname) || '.' || quote_ident(t.typname), t.typname, a.attgenerated <> '',
+    a.attidentity <> '' OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false)
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid JOIN pg_namespace tn ON tn.oid = t.typnamespace
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-LEFT JOIN pg_collation k ON k.oid = a.attcollation
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum"""
 _INDEXES: Final = """
-SELECT i.indisprimary, i.indimmediate, i.indpred IS NOT NULL OR i.indexprs IS NOT NULL,
+SELECT i.indisprimary, i.indpred IS NOT NULL OR i.indexprs IS NOT NULL,
     (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisexclusion
 FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
-# Only constraints give lookups, because a host may have other indexes of its own (rule: reads by condition).
-_SEARCHABLE: Final = """
-SELECT CASE WHEN i.indpred IS NULL AND i.indisvalid AND NOT i.indisexclusion
-        AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = ANY(i.indcollation) AND NOT collisdeterministic)
-    THEN (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[] ELSE ARRAY[0] END
-FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion)"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {READ_ONLY_EXTENSION_SQL}"""
 WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views
 _NAMES: Final = f"""
 SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""
-# The two texts of a Definition. Enum labels change the text of rows. That of composite types and object names depends
-# on too much to track, so a table with such a column always counts as changed.
-_DEFINITIONS: Final = f"""
-SELECT n.nspname, c.relname, md5(concat(c.relfilenode, ';',
-    (SELECT string_agg(concat_ws(' ', a.attnum, a.atttypid, a.attgenerated,
-                                 (SELECT string_agg(e.enumlabel, ' ' ORDER BY e.enumsortorder)
-                                  FROM pg_enum e WHERE e.enumtypid = b.oid),
-                                 CASE WHEN b.typtype = 'c' OR b.typname LIKE 'reg%' THEN clock_timestamp() END),
-                       ';' ORDER BY attnum)
-     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
-     JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
-                                    ELSE t.oid END
-     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped))), md5(concat(
-    (SELECT string_agg(concat_ws(' ', a.attname, a.atttypmod, a.attnotnull, a.attidentity, a.attcollation,
-                                 pg_get_expr(d.adbin, d.adrelid)), ';' ORDER BY attnum)
-     FROM pg_attribute a LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
-     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped),
-    (SELECT string_agg(k.conname || pg_get_constraintdef(k.oid), ';' ORDER BY k.oid)
-     FROM pg_constraint k WHERE k.conrelid = c.oid),
-    (SELECT string_agg(pg_get_indexdef(i.indexrelid), ';' ORDER BY i.indexrelid)
-     FROM pg_index i WHERE i.indrelid = c.oid),
-    (SELECT string_agg(pg_get_triggerdef(t.oid), ';' ORDER BY t.oid)
-     FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal)))
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE {WITH_ROWS}"""
-# The project's own functions. The text of a statement does not show the tables that they read.
-_FUNCTIONS: Final = """
-SELECT DISTINCT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-WHERE n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
-    AND NOT EXISTS (SELECT 1 FROM pg_depend d WHERE d.objid = p.oid AND d.classid = 'pg_proc'::regclass
-                    AND d.deptype = 'e')"""
 
-# Names under which a statement may read other rows than those of the project's table of that name.
-_AMBIGUOUS: Final = """
-SELECT relname FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f') GROUP BY relname
-HAVING count(*) > 1 OR bool_or(oid IN (SELECT inhrelid FROM pg_inherits UNION ALL SELECT inhparent FROM pg_inherits))"""
 # Functions that may write, including those of extensions.
 _VOLATILE: Final = """
 SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
@@ -116,6 +64,24 @@ WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schem
 _TRIGGERED: Final = """
 SELECT relname FROM pg_class WHERE oid IN (SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1')
     OR oid IN (SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%')"""
+_REFERENCED: Final = """
+SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.{other}
+JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.{own} = %s::regclass"""
+# A view counts if it uses any of the others, or another view. The project's objects have OIDs from 16384.
+_ON_PRIMARY: Final = r"""
+WITH calls AS (
+    SELECT oid, proname FROM pg_proc p WHERE proname <> 'set_config' AND (provolatile = 'v' AND prorettype <> 2281
+        OR proname IN ('now', 'statement_timestamp', 'transaction_timestamp', 'age', 'pg_backend_pid')
+        OR proname ~ '^(txid_|pg_current_(xact|snap))'
+        OR provolatile = 's' AND oid >= 16384 AND pronamespace::regnamespace::text <> 'raftlog' AND NOT EXISTS (
+            SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_proc'::regclass, p.oid, 'e'))))
+SELECT proname || '()' FROM calls UNION ALL SELECT relname FROM pg_class WHERE relkind = 'S'
+UNION ALL SELECT unnest('{pg_locks,pg_stat_activity,pg_sequences,pg_prepared_xacts}'::text[])
+UNION ALL SELECT relname FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class WHERE c.oid >= 16384 AND relkind = 'v'
+    AND (ev_action::text ~ 'SQLVALUEFUNCTION|:hasForUpdate true' OR EXISTS (
+        SELECT FROM regexp_matches(ev_action::text, ':(funcid|relid) (\d+)', 'g') AS used
+        WHERE used[2]::oid <> c.oid AND used[2]::oid IN (
+            SELECT oid FROM calls UNION ALL SELECT oid FROM pg_class WHERE relkind IN ('v', 'S'))))"""
 
 
 class _Column(NamedTuple):
@@ -127,9 +93,7 @@ class _Column(NamedTuple):
     cast: str
     type_name: str
     is_generated: bool
-    identity: str  # "a": PostgreSQL always generates the value
     is_automatic: bool
-    is_deterministic: bool  # its collation
 
 
 @dataclass(frozen=True, eq=False)
@@ -142,19 +106,10 @@ class Table(TableSchema):
     types: tuple[str, ...]
     # For each column in the text of a row: whether images have it. They leave generated columns out.
     is_stored: tuple[bool, ...]
-    # Foreign keys that refer to it, or to the partitioned table that it is a part of.
-    referring: list[ForeignKey]
-    # The foreign keys, in either direction, that use a generated column of this table.
-    generated_keys: list[Reference]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
-    has_policies: bool  # so even a query on it may
-    # Whether an explicit value may be given for the auto-increment key.
-    takes_keys: bool
     # A materialized view: its rows come from a query.
     is_view: bool
-    # It has a deferrable unique or exclusion constraint, which apply must check itself (references.py).
-    has_deferrable: bool
     # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     may_name_objects: bool
 
@@ -244,17 +199,6 @@ class Table(TableSchema):
             f"DELETE FROM ONLY {self.sql_name} AS target USING {self._keys_given} WHERE {self._key_matches('target')}"
         )
 
-    def select_row(self, values: Sequence[str], image: Sequence[Any]) -> tuple[str, Sequence[Any]]:
-        """SQL that returns these values of the row with this image's key, and its parameters."""
-        where, parameters = (f"{self.image_text} = %s", [record(image)]) if self.hidden_key else (self._has_key, None)
-        sql = f"SELECT {', '.join(values)} FROM ONLY {self.sql_name} AS raftlog_row WHERE {where} LIMIT 1"
-        return sql, parameters or self.key_of(image)
-
-    @cached_property
-    def has_given_key(self) -> str:
-        """The condition that raftlog_row has one of the keys in key_arrays()."""
-        return f"EXISTS (SELECT FROM {self._keys_given} WHERE {self._key_matches('raftlog_row')})"
-
     def names(self, positions: Sequence[int], prefix: str = "") -> list[str]:
         return [prefix + quoted(self.columns[position]) for position in positions]
 
@@ -293,14 +237,12 @@ class Table(TableSchema):
 class Catalog:
     """The tables as of one schema entry, loaded lazily.
 
-    Connections share it (known.py). That is safe because the dicts only grow, and concurrent loads get equal results.
+    Connections share it (sessions.py). That is safe because the dicts only grow, and concurrent loads agree.
     """
 
     by_oid: dict[int, Table] = field(default_factory=dict)
     by_name: dict[str, Table] = field(default_factory=dict)
-    foreign_keys: list[Reference] | None = None
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
-    others: dict[Hashable, Any] = field(default_factory=dict)  # see Schema.cached()
 
 
 class Schema:
@@ -312,7 +254,7 @@ class Schema:
         self.default_path = f"{{{schema}}}"  # under which entries are applied, in the form of SearchPath.schemas
         # -1: not known, or this transaction has changed the schema. Changes: refresh_to(), share(), forget().
         self.version = -1
-        self._catalog = Catalog()  # the tables at `version`; inside apart(), a private copy
+        self._catalog = Catalog()  # the tables at `version`
 
     def refresh_to(self, version: int) -> None:
         if version != self.version:
@@ -322,17 +264,6 @@ class Schema:
     def share(self, version: int, catalog: Catalog) -> None:
         """From now on use a catalog together with other connections, until forget()."""
         self.version, self._catalog = version, catalog
-
-    @contextmanager
-    def apart(self) -> Iterator[None]:
-        """Within this context nothing is shared with other connections, because project code may change the schema."""
-        shared = self._catalog
-        self._catalog = Catalog(dict(shared.by_oid), dict(shared.by_name), shared.foreign_keys, dict(shared.names))
-        self._catalog.others = dict(shared.others)
-        try:
-            yield
-        finally:
-            self._catalog = shared
 
     def forget(self) -> None:
         self.version, self._catalog = -1, Catalog()
@@ -357,16 +288,6 @@ class Schema:
         except KeyError:
             return None
 
-    def replicated(self, oid: int) -> Table | None:
-        """Return None unless the relation is a replicated table."""
-        is_replicated = self.cached(lambda _: self._rows(f"{_NAMES} AND c.oid = %s", oid), ("replicated", oid))
-        return self.table_by_oid(oid) if is_replicated else None
-
-    def names_of(self, oids: Iterable[Any]) -> set[str]:
-        """The names of those tables that are still there."""
-        sql = _NAMES.replace(REPLICATED, "c.oid = ANY(%s::oid[])")
-        return {self.name(*row) for row in self._rows(sql, list(oids))}
-
     def _split(self, name: str) -> tuple[str, str]:
         schema, _, table = name.rpartition(".")
         return schema or self.project_schema, table
@@ -375,75 +296,46 @@ class Schema:
         """Replicated tables, sorted."""
         return sorted(self.name(*row) for row in self._rows(_NAMES))
 
-    def definitions(self) -> dict[str, Definition]:
-        """Table -> everything in the schema that belongs to it."""
-        return {self.name(schema, table): Definition(*texts) for schema, table, *texts in self._rows(_DEFINITIONS)}
-
-    def functions(self) -> frozenset[str]:
-        """Names of the project's own functions."""
-        return self._names(_FUNCTIONS)
-
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
         return self._names(_VOLATILE), self._names(_TRIGGERED)
-
-    def has_deferred_triggers(self) -> bool:
-        return bool(self._names("SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"))
-
-    def ambiguous(self) -> frozenset[str]:
-        """Names that several schemas have, and those of tables with inheritance or partitions."""
-        return self._names(_AMBIGUOUS)
-
-    def cached(self, load: Callable[[psycopg.Cursor], Value], key: Hashable = None) -> Value:
-        """Return what `load` reads from the catalog, once for each version of the schema and each `key`."""
-        others, key = self._catalog.others, key or load
-        found: Value = others[key] if key in others else others.setdefault(key, load(self._cursor))
-        return found
 
     def _names(self, sql: str) -> frozenset[str]:
         if sql not in self._catalog.names:
             self._catalog.names[sql] = frozenset(name for (name,) in self._rows(sql))
         return self._catalog.names[sql]
 
-    def named(self, words: frozenset[str]) -> list[str]:
-        """Return the tables that a statement with these words may name."""
-        return sorted(words & self._names(_NAMES.replace("n.nspname, c.relname", "c.relname", 1)))
+    def needs_primary(self, words: frozenset[str], calls: frozenset[str]) -> bool:
+        """Return whether a query with these names and calls may lock, write, or depend on its server."""
+        names = self._names(_ON_PRIMARY)
+        return not names.isdisjoint(words) or any(f"{name}()" in names for name in calls)
+
+    def referenced(self, table: Table, *, is_parent: bool) -> set[str]:
+        """Return the tables on the other side of a table's foreign keys."""
+        own, other = ("confrelid", "conrelid") if is_parent else ("conrelid", "confrelid")
+        return {self.name(*row) for row in self._rows(_REFERENCED.format(own=own, other=other), table.sql_name)}
 
     def views(self) -> frozenset[str]:
         return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
 
-    def referring_to(self, parent: str) -> list[ForeignKey]:
-        return self.table(parent).referring
-
-    def _foreign_keys(self) -> list[Reference]:
-        if self._catalog.foreign_keys is None:
-            self._catalog.foreign_keys = [key for row in self._rows(FOREIGN_KEYS) for key in both_sides(row, self.name)]
-        return self._catalog.foreign_keys
-
     def _rows(self, sql: str, *parameters: object) -> list[Any]:
-        return self._cursor.execute(sql.encode(), parameters or None).fetchall()
+        return query(self._cursor, sql, *parameters)
 
     def _load(self, where: str, *parameters: object) -> Table:
         found = self._rows(_TABLE + where, *parameters)
         if not found:
             raise KeyError(parameters[-1])
-        oid, schema, table, root, is_opaque, has_policies, is_view = found[0]
+        oid, schema, table, is_opaque, is_view = found[0]
         rows = [_Column(*row) for row in self._rows(_COLUMNS, oid)]
         stored = [row for row in rows if not row.is_generated]
         positions = {row.name: position for position, row in enumerate(stored)}
         by_number = {row.number: position for position, row in enumerate(stored)}
-        key, unique, has_deferrable = self._indexes(oid, by_number, len(stored))
+        key, unique = self._indexes(oid, by_number, len(stored))
         if any(stored[position].type_name.startswith("_") for position in key):  # an array has no array type of its own
             key = ()
         if not key:
             unique = frozenset(positions.values())
         name = self.name(schema, table)
-        parents = (name, self.name(schema, root)) if root else (name,)
-        names = {row.number: row.name for row in stored}
-        own = [one for one in self._foreign_keys() if one.table == name and not one.is_from_parent]
-        referring = [one for one in self._foreign_keys() if one.parent in parents and one.is_from_parent]
-        foreign_keys = tuple(one for one in own if not one.is_generated)
-        constraints = [(tuple(names.get(at, "") for at in each), True) for (each,) in self._rows(_SEARCHABLE, oid)]
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
         table_schema = Table(
@@ -452,43 +344,31 @@ class Schema:
             key=key or tuple(range(len(stored))),
             hidden_key=not key,
             unique=unique,
-            foreign_keys=foreign_keys,
+            foreign_keys=(),
             autoincrement=automatic[0].name if automatic else "",
-            comparable={
-                row.name: _COMPARABLE[row.type_name]
-                for row in stored
-                if row.type_name in _COMPARABLE and row.is_deterministic and _BUILT_IN_VALUE.match(row.cast)
-            },
+            comparable={},
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
-            indexes=[*constraints, *((tuple(one.columns), False) for one in foreign_keys)],
+            indexes=(),
             sql_name=f"{quoted(schema)}.{quoted(table)}",
             types=tuple(row.cast for row in stored),
             is_stored=tuple(not row.is_generated for row in rows),
-            referring=list(referring),
-            generated_keys=[one for one in own + referring if one.is_generated],
             is_opaque=is_opaque,
-            has_policies=has_policies,
-            takes_keys=bool(automatic) and automatic[0].identity != "a",
             is_view=is_view,
-            has_deferrable=has_deferrable,
             may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
         )
-        if self._cursor.connection.pgconn.transaction_status == TransactionStatus.IDLE:
-            return table_schema  # outside a snapshot, it may already have lookups that `version` lacks
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
         self._catalog.by_name[name] = table_schema
         return table_schema
 
-    def _indexes(self, oid: int, by_number: dict[int, int], width: int) -> tuple[tuple[int, ...], frozenset[int], bool]:
-        """Positions of the key and of all columns that make a row unique, and whether a constraint is deferrable."""
+    def _indexes(self, oid: int, by_number: dict[int, int], width: int) -> tuple[tuple[int, ...], frozenset[int]]:
+        """Positions of the key and of all columns that make a row unique."""
         key: tuple[int, ...] = ()
         unique: set[int] = set()
-        indexes = self._rows(_INDEXES, oid)
-        for is_primary, _, is_partial, numbers, is_exclusion in indexes:
+        for is_primary, is_partial, numbers, is_exclusion in self._rows(_INDEXES, oid):
             positions = tuple(by_number[number] for number in numbers if number in by_number)
             is_stored = len(positions) == len(numbers)
             unique.update(positions if is_stored and not (is_partial or is_exclusion) else range(width))
             if is_primary and is_stored:  # also WITHOUT OVERLAPS, since equal periods overlap
                 key = positions
-        return key, frozenset(unique), not all(is_immediate for _, is_immediate, *_ in indexes)
+        return key, frozenset(unique)

@@ -1,106 +1,120 @@
-"""The life cycle of a transaction on PostgreSQL, from BEGIN to the log (rules: statement locks, certification).
+"""The life cycle of a transaction on PostgreSQL, from BEGIN to the log (rules: primary, commit).
 
-Transactions run concurrently, at the isolation level that the application chooses. Their statements wait for each
-other's locks on all hosts (statement_locks.py). An application's connection never commits a row itself.
+A transaction runs on the primary's server, under that server's locks. Its commit prepares it there and proposes its
+rows. The primary's node commits it when it applies that entry.
 
 As usual in Django, only one thread uses the connection at a time.
 """
 
 from __future__ import annotations
 
+import os
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
-from functools import partial
-from typing import Any, Final, NoReturn
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from typing import Any, Final
 
+import msgspec
 import psycopg
-from msgspec.structs import replace
-from psycopg import OperationalError, errors
-from psycopg.pq import TransactionStatus
-from psycopg.rows import tuple_row
+from psycopg import errors, generators
+from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.sql import quote
 
-from raftlog.backends.postgresql import known
+from raftlog.backends.postgresql import gate
 from raftlog.backends.postgresql.altering import Altering
-from raftlog.backends.postgresql.apply import TransactionApplier
-from raftlog.backends.postgresql.capture import ROWS, START, Capture, Mark
-from raftlog.backends.postgresql.context import Context
-from raftlog.backends.postgresql.gathering import Gatherer, RunAgain
-from raftlog.backends.postgresql.locking import SCHEMA_LOCK, Locks
-from raftlog.backends.postgresql.migrating import Migration
-from raftlog.backends.postgresql.notifications import send_listening
-from raftlog.backends.postgresql.notify_trace import NotifyTrace
-from raftlog.backends.postgresql.read_set import ReadSet
-from raftlog.backends.postgresql.sequences import Sequences
+from raftlog.backends.postgresql.apply import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
+from raftlog.backends.postgresql.capture import ROWS, START
+from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
+from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
-from raftlog.backends.postgresql.statement_locks import StatementLocks
-from raftlog.backends.postgresql.temporary import TemporaryTables
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.backends.transaction import MAX_ATTEMPTS, BaseTransaction, State
+from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
-from raftlog.client.exceptions import LocksLost, TransactionConflict, UniqueConflict, WriteLockLost
-from raftlog.client.retry import pause
-from raftlog.client.transaction_log import TransactionLog
-from raftlog.state_machine.transactions.certify import DANGLING, ApplyResult
-from raftlog.state_machine.transactions.versions import decode_recent
-from raftlog.state_machine.transactions.write_set import WriteSet, encode_write_set
-
-_BEGIN: Final = (
-    f"BEGIN {{}} READ WRITE; SELECT {START}, current_setting('transaction_isolation'), pg_backend_pid(), versions, "
-    "tableoid FROM "
+from raftlog.client.exceptions import (
+    NotReplicable,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    TransactionOutcomeUnknown,
+    retry_error,
 )
-ATTEMPTS: Final = 10  # to read the row of raftlog_appliedindex
-_BEGIN_APPLYING: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SELECT {START}"
-_RETRY: Final = "nothing was changed. Retry the transaction"
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.state_machine.commands.context import is_applying, runs_command
+from raftlog.state_machine.metadata.changes import Gatherer
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.fingerprint import as_sum, row_number
+from raftlog.state_machine.transactions.fragments import FRAGMENTS_EXPIRED
+from raftlog.state_machine.transactions.step_builder import StepBuilder
+from raftlog.state_machine.transactions.table_schema import TableSchema
+from raftlog.state_machine.transactions.write_set import (
+    FORMAT,
+    INSERT,
+    UPDATE,
+    Captured,
+    CommandResult,
+    Origin,
+    Replay,
+    SequencePositions,
+    WriteSet,
+)
+
+ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes each time
+# Runs the deferred constraints and triggers, as COMMIT would, and returns the arguments of _write_set().
+_COLLECT: Final = (
+    f"SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL statement_timeout = 0; {ROWS}, raftlog.used_sequences(), "
+    "raftlog.schema_version(), current_setting('transaction_isolation'), current_setting('transaction_read_only')"
+)
+_PREPARE: Final = "SET LOCAL role = none; PREPARE TRANSACTION {}"
+_CANNOT_PREPARE: Final = (
+    "a SERIALIZABLE transaction that writes must be prepared before it commits, and this one cannot be. Set "
+    "max_prepared_transactions in postgresql.conf, and use no temporary tables or held cursors in its session"
+)
+_LOCKED_TWICE: Final = (
+    "the transaction was rolled back, because it holds an advisory lock that its session holds too, and PostgreSQL "
+    "cannot prepare that. Take the lock at one of these levels only"
+)
+_REJECTED_HERE: Final = (
+    "the primary has probably committed the transaction, but this host could not apply it: {}. Don't repeat it; run "
+    "`manage.py raft status`"
+)
+_NOTIFIED: Final = (
+    "the transaction was rolled back, because it has a NOTIFY or LISTEN in code that raftlog cannot rewrite, which "
+    "would not reach all hosts. Call pg_notify() from a SQL or PL/pgSQL function that this role owns instead"
+)
 
 
 class Transaction(BaseTransaction):
-    """The state of the transaction on one PostgreSQL connection."""
+    """The state of the transaction on one connection. `parameters` are those with which it has connected."""
 
-    altering: Altering
-    applier: TransactionApplier
-
-    def __init__(
-        self,
-        connection: psycopg.Connection[Any],
-        log: TransactionLog,
-        *,
-        max_bytes: int,
-        schema: str,
-        database: str,
-    ) -> None:
-        super().__init__(log, max_bytes=max_bytes, snapshot_isolation=True)
-        self.migration: Migration | None = None  # while the open transaction may change the schema
+    def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any], *, max_bytes: int) -> None:
+        super().__init__(log, max_bytes=max_bytes)
         self.connection = connection
-        self._cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
+        self.router = Router(connection, log, parameters)
+        self.local = self.router.local
         # The number of open internal() blocks. While any is open, statements bypass the interceptor.
         self.internal_depth = 0
-        self.applier = TransactionApplier(self._cursor, schema)
-        self.altering = Altering(self.applier)
-        self._own = self.applier.versions.own  # the prefix for the names of raftlog's tables
-        self.schema = self.applier.schema
-        self.capture = Capture(self._cursor, self.schema)
-        self.read_set = ReadSet(self.schema, self._cursor)
-        self.sequences = Sequences(self, self._cursor, database)
-        self.locks = Locks(log.lock_owner(), self._cursor)
-        self.statement_locks = StatementLocks(self, self._cursor)
-        self.notify_trace = NotifyTrace(self, self._cursor)
-        # The isolation level that a BEGIN or SET TRANSACTION has chosen, and whether the open transaction has a
-        # snapshot. `snapshot_isolation` is false only at SERIALIZABLE.
-        self.chosen_isolation = ""
-        self.has_snapshot = False
-        self.opening: list[str] | None = None  # its statements, until one of them needs a snapshot (opening.py)
-        self.gatherer = Gatherer(self)
-        self._database = database  # its name for known.py
-        # Whether a statement has violated a constraint since the transaction began or last rolled back to a savepoint.
-        self._has_collided = False
-        self.context = Context()
-        # Words that may be names of settings that the project has changed in this session. The set only grows.
-        self._setting_names: set[str] = set()
-        self.temporary = TemporaryTables(self._cursor, self._setting_names)
-        self._is_proposed = False  # until commit() returns. An error then no longer means that nothing was changed
-        self._attempt = 0  # the attempt number in _run_alone(), otherwise 0
-        # Only the state machine's connection has one. ApplyPort.cancel_blockers() sets it.
+        # Only the node's connections have one. ApplyPort.cancel_blockers() sets it.
         self.unblocker: Unblocker | None = None
+        self._has_editor = False
+        self._clear()
+
+    def _clear(self) -> None:
+        self.state, self._death = State.IDLE, None
+        self._begun = Begun(self.local, 0, 0, None, can_prepare=False)
+        self._is_proposed = self._is_applied = False  # whether its entry was sent, and this host has applied it
+        self._gid = ""  # once the commit has inserted its marker
+        self.session: Session = self.local  # where statements run
+        self.altered: Altering | None = None  # from the first schema statement on
+        self.command: CommandResult | None = None  # the queued command that it runs
+        self.listens: list[tuple[str, str]] = []  # its savepoints as (name, ""), and its LISTENs as ("", SQL)
+        # What its statements may have done, beside what is captured.
+        self.may_write = self.ran_code = self.may_pin = self.sets_context = self.prevents_prepare = False
+        self.has_advisory_lock = False  # of those that end with the transaction
+
+    @cached_property
+    def applier(self) -> TransactionApplier:
+        return TransactionApplier(self.local.cursor, self.local.schema.project_schema)
 
     # raftlog's own statements
 
@@ -114,382 +128,354 @@ class Transaction(BaseTransaction):
             self.internal_depth -= 1
 
     def execute_internally(self, sql: str) -> Any:
-        """Return the rows of the last statement in `sql`, or None if it has no result."""
+        """Return the rows of the last query in `sql`, or None if there is none."""
         with self.internal():
-            cursor = self._cursor.execute(sql.encode())
-            while cursor.nextset():
-                pass
-            return cursor.fetchall() if cursor.description else None
+            return next(reversed(self.session.run(sql)), None)
+
+    @contextmanager
+    def request(self) -> Iterator[None]:
+        """Wrap a request from the application, and convert the errors after which it may retry into conflicts."""
+        with self.internal():
+            try:
+                yield
+            except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
+                if self.applies:
+                    self.applier.on_error(error)  # type: ignore[arg-type]
+                elif isinstance(error, errors.SerializationFailure):
+                    effects.note_conflict()
+                    raise retry_error(str(error.diag.message_primary)) from error
+                elif self.state is State.OPEN and (self.session.connection.closed or isinstance(error, PrimaryLost)):
+                    self.die(lost := self._lost(error))
+                    if lost is not error:
+                        raise lost from error
+                raise
+
+    def _lost(self, error: Exception) -> Exception:
+        if not isinstance(error, psycopg.Error):
+            return error
+        effects.note_conflict()
+        return PrimaryLost(f"its session on the primary has ended: {str(error).strip()}. Nothing was changed; retry")
 
     # Begin
 
-    def ensure_open(self, *, writes: bool = False) -> None:
-        if self.state is not State.OPEN:
-            self.begin(writes=writes)
-
-    def begin(self, *, writes: bool = False) -> None:
+    def ensure_open(self, *, writes: bool = False, modes: str = "") -> None:
+        if self.state is State.OPEN:
+            return
         if self.applies:
             if self.unblocker is not None:
                 self.unblocker.begun()
-            self.execute_internally(_BEGIN_APPLYING)
+            self.execute_internally(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {START}")
+            self.applier.begun()
         else:
-            self.freshness.begin_work()
-            self.wait_until_fresh(writes=writes)
-            isolation, self.locks.owner.backend_pid, *state = self._begin_at(self._isolation())
-            self.has_snapshot, self.snapshot_isolation = not isolation.startswith("read "), isolation != "serializable"
-            self.base, self.opening = self._see(*state), []
-            if self.locks.changes_schema:
-                self._begin_migration()
-        self.applier.begun()
+            self._begun = begun = self._begin(modes, writes=writes)
+            self.session = begun.session
+            self.session.see(begun.schema_version)
         self.state = State.OPEN
 
-    def _isolation(self) -> str:
-        """As in psycopg, the connection's level does not count in autocommit mode. "" stands for the session's."""
-        level = self.connection.isolation_level if self.manual else None
-        if self.locks.changes_schema:
-            return self.chosen_isolation or "READ COMMITTED"
-        return self.chosen_isolation or (level.name.replace("_", " ") if level else "")
-
-    def _begin_at(self, isolation: str) -> Any:
-        """Send BEGIN. Returns the level, the server's pid, and the arguments for _see()."""
-        begin = _BEGIN.format(isolation and f"ISOLATION LEVEL {isolation}")
-        for _ in range(ATTEMPTS):
-            try:
-                rows = self.execute_internally(f"{begin}{self._own}raftlog_appliedindex")
-            except (errors.UndefinedTable, errors.InvalidSchemaName):
-                rows = [(None, None)]
-            if rows and rows[0][-2] is not None:
-                return rows[0][-4:]
-            # The query waited while a snapshot was installed, so it cannot see the row in the new table.
-            self.execute_internally("ROLLBACK")
-            if rows:
-                with self.internal():
-                    self.applier.make_tables()
-        raise OperationalError(
-            "the row in raftlog_appliedindex is missing; restore the database from a peer or a backup"
-        )
-
-    def _see(self, versions: bytes, table: int) -> int:
-        """Switch to the process's cache for the state with these versions (known.py), and return the applied index.
-
-        `table` is the OID of raftlog_appliedindex. Installing a snapshot changes it, along with all other OIDs
-        (rule: installed snapshots).
-        """
-        database = known.find(self.log, self._database, table) or known.note(self.log, self._database, table)
-        recent = decode_recent(versions)
-        self.schema.share(recent.last_schema, database.catalogs.after(recent.last_schema))
-        return recent.applied
-
-    def position(self, before: str = "", after: str = "") -> tuple[int, Mark]:
-        """Return the last entry that the next statement sees, and how far capture has got.
-
-        `before` and `after` are statements without rows that share the round trip.
-        """
-        sql = f"{before}; {ROWS}, versions, tableoid FROM {self._own}raftlog_appliedindex; {after}"
-        cursor = self._cursor.execute(sql.encode())
-        if before:
-            cursor.nextset()
-        ((rows, chunk, versions, table),) = cursor.fetchall()
-        if self.migration is not None or self.capture.has_statements:
-            return decode_recent(versions).applied, Mark(rows, chunk)
-        return self._see(versions, table), Mark(rows, chunk)
-
-    def catch_up(self) -> bool:
-        """Wait until this host has applied all commits. Returns whether the next statement can see them."""
-        self.log.confirm_reads(0.0)
-        return not (self.has_snapshot or self.log.holds_write_lock)
-
-    def undone(self) -> None:
-        """The transaction has been rolled back to a savepoint."""
-        self.read_set.rolled_back_to_savepoint()
-        if self.capture.has_statements:
-            self.schema.forget()
-
-    def look(self) -> bool:
-        """Outside a snapshot, load the latest base and table schemas. Returns False if raftlog's tables are missing."""
-        if self.state is State.OPEN:
-            return True
-        sql = f"SELECT versions, tableoid FROM {self._own}raftlog_appliedindex"
+    def _begin(self, chosen: str, *, writes: bool) -> Begun:
+        level = self.connection.isolation_level if self.manual else None  # as in psycopg
+        name = "READ COMMITTED" if self._has_editor else level and level.name.replace("_", " ")
+        modes = " ".join([f"ISOLATION LEVEL {name}" if name else "", "READ ONLY" * bool(self.connection.read_only)])
+        modes = f"{modes} {chosen}"
         try:
-            row = self._cursor.execute(sql.encode()).fetchone()
-        except errors.UndefinedTable:
-            return False
-        if row is None or row[0] is None:
-            return False
-        self.base = self._see(*row)
-        return True
+            return self.router.begin(modes)
+        except ReadNotConfirmed as error:
+            failure = TransactionNotProposed(f"nothing was done: {error}") if writes else error
+            effects.note_failure(failure)
+            raise failure from error.__cause__
+        except (errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable):  # a new test database
+            self.router.roll_back()
+            self.applier.make_tables()
+            return self.router.begin(modes)
 
-    def lock_timeout(self) -> float:
-        return self.log.timeout
+    def lock_schema(self) -> None:
+        """PostgreSQL's own locks order the migrations."""
+        self._has_editor = True
 
-    # Commit and rollback
+    def unlock_schema(self) -> None:
+        self._has_editor = False
+
+    def alone(self, run: Callable[[], None]) -> None:
+        """Run a statement in a transaction of its own. If the primary changes meanwhile, run it on the new one."""
+        with effects.own_retries():
+            for attempt in range(1, ATTEMPTS + 1):
+                try:
+                    with self.request():
+                        run()
+                    self.commit()
+                    return
+                except PrimaryLost as lost:
+                    is_cancelled = getattr(lost.__cause__, "sqlstate", "") == "57P01" and not self.router.has_moved()
+                    if attempt == ATTEMPTS or self.connection.closed or is_cancelled:
+                        raise
+                finally:
+                    self.rollback()
+
+    # Commit
+
+    def check_end(self, *, has_changes: bool = False) -> None:
+        """Refuse a COMMIT or ROLLBACK in a command, and a write in its hooks."""
+        if (runs_command() and not self.log.holds_write_lock) or (has_changes and is_applying() and not runs_command()):
+            raise NotReplicable(
+                "a command cannot end its transaction, and its hooks cannot write; make all changes inside the "
+                "command, without COMMIT or ROLLBACK"
+            )
 
     def commit(self) -> None:
-        """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
-        self.check_end(has_changes=self.capture.has_changes)
+        """End the transaction, through the log if it changed anything. Raises an error unless it has committed."""
+        self.check_end(has_changes=self.session.capture.has_changes)
         try:
             with self.committing(), self.request():
                 if self.state is State.DEAD:
                     self._end_dead()
-                elif self.state is State.OPEN:
+                elif self.state is State.OPEN and self.session.status is not TransactionStatus.INERROR:
                     self._commit_open()
-                else:
-                    self._reset()
+        except psycopg.Error as error:
+            if error.diag.source_function == "AtPrepare_Notify":
+                raise NotReplicable(_NOTIFIED) from error
+            if error.diag.source_function == "CheckForSessionAndXactLocks":
+                raise NotReplicable(_LOCKED_TWICE) from error
+            if error.sqlstate == gate.BEHIND:
+                raise self._lost(error) from error
+            raise
         finally:
-            self._is_proposed = False
-            if self.state is not State.IDLE:
-                self._reset()
+            self._abandon()
 
     def _commit_open(self) -> None:
-        if self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
-            self._abandon()  # as PostgreSQL does: COMMIT of a failed transaction rolls it back
-        elif self.applies:
-            self.execute_internally("COMMIT")
+        session, capture = self.session, self.session.capture
+        if self.applies or not (self.may_write or self.command or capture.has_changes):
+            self._commit_unchanged()
+            return
+        can_prepare = self._can_prepare()
+        gid = f"raftlog-{session.pid}-{os.urandom(8).hex()}{'' if can_prepare else gate.UNPREPARED}"
+        if can_prepare and capture.has_changes and capture.is_small and self.altered is None:
+            state = session.run(f"{_COLLECT}; {self._marking(gid)}")[0][0]  # the usual case takes one round trip
+            self._gid = gid
         else:
-            self.check_locks()
-            settings = self.context.settings()
-            if self.temporary.before_commit(lambda: self.capture.has_changes):
-                self._reset()
-                return
-            self._commit_changes()
-            self._send_again(settings)
-            self.temporary.restore()
+            state = session.run(_COLLECT)[0][0]
+        rows, chunk, sequences, schema_version, isolation, read_only = state
+        if not (capture.has_changes or self.command or (sequences and read_only == "off")):
+            self._commit_unchanged(gid if can_prepare and self.ran_code else "")
+            return
+        if isolation == "serializable" and not (can_prepare or self.log.holds_write_lock):
+            raise NotReplicable(_CANNOT_PREPARE)
+        has_snapshot = not isolation.startswith("read ")
+        if self.altered is None:
+            if has_snapshot and schema_version is None and not self._gid:
+                raise retry_error("the schema has changed since the transaction took its snapshot")
+            session.see(schema_version)
+        try:
+            write_set = self._write_set(gid, rows, chunk, sequences, has_snapshot=has_snapshot)
+            with self._listening(), self._in_order():
+                if (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
+                    raise self._refused(apply_result)
+        except BaseException as error:
+            if not self._is_proposed or isinstance(error, TransactionConflict | TransactionNotProposed):
+                self._roll_back_marked()  # otherwise the entry may be in the log
+            raise
+        self._await_primary()
+        self._is_applied = True
 
-    def _send_again(self, statements: Iterable[tuple[str, Any]]) -> None:
-        for sql, parameters in statements:
-            psycopg.ClientCursor(self.connection).execute(sql, parameters)
+    def _can_prepare(self) -> bool:
+        session = self.session
+        if not self._begun.can_prepare or session.has_temporary or self.prevents_prepare or self.log.holds_write_lock:
+            return False
+        # PREPARE fails if the session and the transaction hold the same advisory lock. SERIALIZABLE has to try.
+        if self.has_advisory_lock and (self.may_pin or session.is_pinned):
+            return session.run("SHOW transaction_isolation") == [[("serializable",)]]
+        return True
 
-    def _send(self, write_set: WriteSet) -> ApplyResult:
-        owner, lasting = self.locks.owner, self.locks.lasting()
-        write_set.locking = owner.locking(self.gatherer.needs, write_set.base, lasting)
-        self._is_proposed = True
-        apply_result = send_listening(self._cursor, self.context.settings(), partial(super()._send, write_set))
-        owner.ended(lasting)
-        return apply_result
+    def _commit_unchanged(self, gid: str = "") -> None:
+        """With a gid, prepare first: only that reveals a notification from a function, which other hosts would miss."""
+        if gid:
+            self.session.run(_PREPARE.format(quote(gid)))
+        self.session.run(f"COMMIT PREPARED {quote(gid)}" if gid else "COMMIT")
+        self._listen()
+
+    def _marking(self, gid: str) -> str:
+        is_prepared = not gid.endswith(gate.UNPREPARED)
+        return f"SELECT raftlog.mark({quote(gid)}, {is_prepared}); " + _PREPARE.format(quote(gid)) * is_prepared
+
+    def _write_set(self, gid: str, rows: str, chunk: str, sequences: str | None, *, has_snapshot: bool) -> WriteSet:
+        changes, table_schemas = self.session.capture.parse(rows, chunk)
+        builder, summary = StepBuilder(table_schemas), _Summary(table_schemas)
+        builder.add_all(summary.adding(changes))
+        if sequences:
+            builder.add_all([SequencePositions(msgspec.json.decode(sequences, type=list[tuple[str, int, bool]]))])
+        altered, views = self.altered.describe(has_snapshot=has_snapshot) if self.altered else ([], [])
+        names = [each.table for each in altered if each.table not in views]
+        exists = self.session.schema.find if altered else bool  # it may have written to a table, and then renamed it
+        differences = {name: as_sum(total) for name, total in summary.differences.items() if exists(name)}
+        groups = msgspec.msgpack.encode(summary.feed.finish(names))
+        origin = Origin(self._begun.epoch, gid, differences, summary.replayed, views, groups, self.command)
+        steps = builder.all_steps()
+        return WriteSet(FORMAT, self._begun.base, builder.flags, builder.tables, steps, [], [], altered, origin=origin)
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
-        if (sent := write_set.locking) is not None:
-            locking = self.locks.owner.locking(sent.needs, sent.base, sent.keeps)
-            if locking.number != sent.number:  # after _queue_to_commit(). The old entry would not end its locks
-                write_set = replace(write_set, locking=locking)
-                body = encode_write_set(write_set)
-        if not self.log.holds_write_lock:
-            return self.log.commit(write_set, body, self.applier, None)
-        # A connection that applies its own entries must be the only one that does so.
-        self.execute_internally(f"SELECT pg_advisory_lock({ADVISORY_KEY})")
-        try:
-            return self.log.commit(write_set, body, self.applier, None)
-        finally:
-            self.execute_internally(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
+        session, origin = self.session, write_set.origin
+        if self.log.holds_write_lock:  # a test database has no node, so it commits first and records the entry then
+            if session.status is not TransactionStatus.IDLE:
+                session.run("COMMIT")
+            self.applier.has_rows = True
+        elif origin is not None and not self._gid:  # its fragments, if any, are in the log by now
+            session.run(self._marking(origin.gid))
+            self._gid = origin.gid
+            if origin.gid.endswith(gate.UNPREPARED):  # the server finishes this even if the application dies
+                waiting = f"SELECT raftlog.await_release({quote(origin.gid)}, {self.log.timeout}); COMMIT"
+                session.connection.pgconn.send_query(waiting.encode())
+                session.connection.wait(generators.send(session.connection.pgconn))
+        self._is_proposed = origin is not None
+        return self.log.commit(write_set, body, self.applier if self.log.holds_write_lock else None, None)
 
-    def _queue_to_commit(self, holder: str) -> None:
-        if self.gatherer.defers_locks:
-            raise RunAgain(holder)
-        self.check_locks()
-        if missing := self.locks.missing(self.gatherer.needs):
-            self.locks.wait(missing)  # if a parent row is then gone, applying the entry finds that out
-        else:  # a new leader has not heard of its locks yet
-            pause(MAX_ATTEMPTS)
+    @contextmanager
+    def _in_order(self) -> Iterator[None]:
+        """In a test database, one connection at a time commits and records its entry."""
+        if not self.log.holds_write_lock:
+            yield
+            return
+        self.local.run(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_lock({ADVISORY_KEY})")
+        try:
+            yield
+        finally:
+            self.router.roll_back()
+            if not self.connection.closed:
+                self.local.run(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
+
+    def _await_primary(self) -> None:
+        """The entry is applied here. Other transactions must see it too, so wait until the primary has committed."""
+        session = self.session
+        with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # it has committed whatever happens now
+            if session.status is TransactionStatus.ACTIVE:
+                results = session.connection.wait(generators.execute(session.connection.pgconn))
+                if results[-1].status != ExecStatus.COMMAND_OK:  # the node has applied the rows instead
+                    session.connection.close()
+            elif session is not self.local:
+                self._note_session_state()  # first, because the session is given up if the primary changes meanwhile
+                session.run(gate.awaiting_end(self._gid))
+
+    def _roll_back_marked(self) -> None:
+        """The entry was not and will never be applied. If this fails, the primary's node does it later."""
+        self._is_proposed = False
+        with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):
+            if self.session.status is TransactionStatus.ACTIVE:
+                self.session.connection.cancel_safe(timeout=1.0)
+            elif self._gid and not self.session.connection.closed:
+                self.session.run(f"ROLLBACK PREPARED {quote(self._gid)}")
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
-        error = super()._refused(apply_result)
-        # Applications tell these errors apart by the SQLSTATE of their cause.
-        if apply_result.reason.startswith(DANGLING):
-            error.__cause__ = errors.ForeignKeyViolation(apply_result.reason)
-        elif isinstance(error, TransactionConflict):
-            cause = errors.UniqueViolation if isinstance(error, UniqueConflict) else errors.SerializationFailure
-            error.__cause__ = cause(apply_result.reason)
-        return error
+        if apply_result.reason == OLD_EPOCH:
+            effects.note_conflict()
+            return PrimaryLost(f"{apply_result.reason}; nothing was changed. Retry the transaction")
+        if self._is_proposed and apply_result.reason not in (ABORTED, DUPLICATE_COMMAND, FRAGMENTS_EXPIRED):
+            unknown = TransactionOutcomeUnknown(_REJECTED_HERE.format(apply_result.reason), "")
+            effects.note_failure(unknown)
+            return unknown
+        return super()._refused(apply_result)
 
-    def _gather(self) -> WriteSet | None:
-        write_set = self.gatherer.write_set()
-        self.temporary.save()
-        return write_set
+    # LISTEN
 
-    def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
-        self._attempt, self.gatherer.defers_locks = attempt, attempt == 1
-        try:
-            with self.request():
-                if attempt > 1 and self.gatherer.needs:
-                    self.locks.wait(self.gatherer.needs)
-                run()
-            self.commit()
-        finally:
-            self.rollback()
-            self._attempt, self.gatherer.defers_locks = 0, False
+    def _listen(self) -> None:
+        """A transaction's LISTEN and UNLISTEN take effect when it commits, on this host."""
+        for _, sql in self.listens:
+            if sql:
+                self.local.run(sql)
 
-    def _may_try_again(self, attempt: int) -> bool:
-        if attempt > 1:
-            pause(attempt)
-        return not self.connection.closed
+    @contextmanager
+    def _listening(self) -> Iterator[None]:
+        """Listen before the entry is applied, so that the transaction receives its own notifications."""
+        if not any(sql for _, sql in self.listens):
+            yield
+        elif self.local.status is not TransactionStatus.IDLE:  # it is not prepared, so they are part of it
+            self._listen()
+            yield
+        else:
+            (channels,) = self.local.run("SELECT 'LISTEN ' || quote_ident(pg_listening_channels())")
+            self._listen()
+            try:
+                yield
+            except BaseException:
+                if not self.connection.closed:
+                    self.local.run("; ".join(["UNLISTEN *", *(sql for (sql,) in channels)]))
+                raise
 
-    def _roll_back_locally(self) -> None:
-        # A failed begin() leaves a failed transaction in PostgreSQL even though the state is not OPEN.
-        if self.state is State.OPEN or self.connection.pgconn.transaction_status == TransactionStatus.INERROR:
-            self.execute_internally("ROLLBACK")
-            self.state = State.BEGUN
+    # The end
 
     def _abandon(self) -> None:
-        if self.applies:  # an earlier entry of the transaction may have changed the schema
-            self.schema.forget()
+        session = self.session
         try:
-            if not self.connection.closed:
-                self._roll_back_locally()
+            if self.state is State.OPEN:
+                with self.internal():
+                    self._end_on_server(session)
         finally:
-            self._reset()
+            if self.unblocker is not None:
+                self.unblocker.ended()
+            if self.applies:
+                self.applier.schema.forget()
+            if self.altered is not None:
+                session.schema_changed()
+                self.local.schema_changed()
+            session.capture.clear()
+            self._upkeep.clear()
+            self._clear()
 
-    def _reset(self) -> None:
-        if self.unblocker is not None:
-            self.unblocker.ended()
-        self.state = State.IDLE
-        self._death = self.migration = self.opening = None
-        self._upkeep.clear()
-        self._has_collided = False
-        self.context = Context()
-        self.chosen_isolation = ""
-        self.gatherer.replayed.clear()
-        if self.capture.has_statements:
-            self.schema.forget()
-        self.capture.clear()
-        self.sequences.ended()
-        self.altering.clear()
-        self.read_set = ReadSet(self.schema, self._cursor)
-        with self.internal():
-            self.locks.end_transaction()
+    _reset = _abandon
 
-    def restart_capture(self) -> None:
-        self.execute_internally(f"SELECT {START}")
-        self.capture.clear()
+    def _end_on_server(self, session: Session) -> None:
+        if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and the server decides without us
+            session.connection.pgconn.finish()
+        self.router.roll_back()
+        if self._is_applied:
+            self.freshness.confirmed(self.router.confirmed_at)
+        else:  # the next local query must see everything that this transaction has
+            self.freshness.begin_work()
+        if self._is_proposed or not session.connection.closed:  # otherwise its settings were rolled back
+            self._note_session_state()
+
+    def _note_session_state(self) -> None:
+        """Copy the settings that the transaction has left in its session, and check whether it has pinned that."""
+        session = self.session
+        with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):
+            if self.sets_context or self.ran_code:
+                self.router.settings_changed(session)
+                session.keep_read_only()
+                self.router.use(self.local)
+            if self.may_pin or self.ran_code:
+                session.note_state()
+            self.sets_context = self.may_pin = self.ran_code = False
 
     def close(self) -> None:
         """Call this once the connection is closed."""
-        self.statement_locks.mirror.close()
-        self.locks.owner.forget()
+        self.router.close()
+        if "applier" in vars(self):
+            self.applier.close()
         if self.unblocker is not None:
             self.unblocker.stop()
             # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
             self.unblocker.join(1.0)
 
-    # Locks
 
-    def check_locks(self) -> None:
-        """Call this inside request(), before the application relies on its locks."""
-        if self.locks.owner.held:
-            try:
-                self.locks.owner.check()
-            except LocksLost:
-                if self.locks.owner.has_hung_up():
-                    self.execute_internally("SELECT")  # raises the server's own error
-                raise
+class _Summary:
+    """What every host records about a transaction: the parts of write_set.Origin that depend on its rows."""
 
-    def lock_tables(self, names: Iterable[str]) -> None:
-        """Keep others from writing to these tables until the transaction ends, and see all their earlier writes."""
-        if self.migration is not None:
-            self.migration.lock(names)
-        elif not self.applies:
-            self.locks.lock_tables(names)
+    def __init__(self, table_schemas: dict[int, TableSchema]) -> None:
+        self._table_schemas = table_schemas
+        self.differences: dict[str, int] = defaultdict(int)
+        self.replayed: list[str] = []
+        self.feed = Gatherer()
 
-    def lock_schema(self) -> None:
-        if not (self.applies or self.log.holds_write_lock):
-            with self.request():
-                self.locks.lock_schema()
-            self.locks.has_editor = True
+    def adding(self, changes: Iterable[Captured]) -> Iterator[Captured]:
+        for change in changes:
+            if isinstance(change, Replay):
+                self.replayed.append(change.table)
+                self.feed.add_table(change.table, change.count)
+            elif isinstance(change, tuple):
+                self._add_row(self._table_schemas[change[1]], change[0], change[2])
+            yield change
 
-    def unlock_schema(self) -> None:
-        self.locks.has_editor = False
-        if self.state is not State.OPEN:
-            self.locks.release([SCHEMA_LOCK])
-            self.locks.owner.spares_process = False
-
-    @contextmanager
-    def changing_schema(self) -> Iterator[None]:
-        if self.locks.has_editor:
-            yield
-            return
-        self.lock_schema()
-        try:
-            yield
-        finally:
-            self.unlock_schema()
-
-    def _begin_schema_change(self) -> None:
-        if self.applies or self.log.holds_write_lock or self.migration is not None:
-            return
-        self.raise_if_dead()
-        self.locks.lock_schema()
-        if self.state is State.OPEN:
-            self.base = self.position()[0]
-            self._begin_migration()
-
-    def _begin_migration(self) -> None:
-        self.schema.forget()  # what it loads does not belong in the shared cache
-        with self.internal():
-            self.migration = Migration(self.applier, self.locks, self.base, has_snapshot=self.has_snapshot)
-
-    # Errors
-
-    @contextmanager
-    def request(self) -> Iterator[None]:
-        """Wrap a request from the application, and convert errors caused by another transaction into conflicts.
-
-        This also covers raftlog's own statements. Like internal(), it is reentrant and bypasses the interceptor.
-        """
-        with self.internal():
-            try:
-                yield
-            except LocksLost as loss:
-                self._lose_locks(loss)
-            except psycopg.Error as error:
-                self.applier.on_error(error)
-                if self.applies:
-                    raise
-                if (self.state is not State.IDLE or self.manual or self._attempt) and (
-                    conflict := self._conflict_of(error)
-                ):
-                    self.die(conflict)
-                    raise conflict from error
-                if self.connection.closed:
-                    self.locks.owner.forget()
-                elif (
-                    self.internal_depth == 1 and self.state is State.OPEN and error.diag.sqlstate and not self._attempt
-                ):
-                    self.locks.abort()
-                raise
-
-    def _conflict_of(self, error: psycopg.Error) -> TransactionConflict | None:
-        if self._is_proposed:
-            return None
-        if error.sqlstate == "40001":
-            return TransactionConflict(f"{error.diag.message_primary}; {_RETRY}")
-        if error.sqlstate == "57P01" or (error.sqlstate == "57014" and self.statement_locks.was_cancelled()):
-            return TransactionConflict(f"it was cancelled because it blocked a log entry; {_RETRY}")
-        if self.connection.broken and self.state is State.OPEN and not error.sqlstate:  # the 57P01 can get lost
-            return TransactionConflict(f"its session has ended, perhaps because it blocked a log entry; {_RETRY}")
-        return None
-
-    def _lose_locks(self, loss: LocksLost) -> NoReturn:
-        """An advisory lock guards things outside the database, so its holder fails as it would after a failover."""
-        if self.locks.advisory:
-            self.connection.close()
-            raise OperationalError(f"the connection was closed, because it lost its advisory locks: {loss}") from loss
-        self.locks.owner.forget()
-        death = WriteLockLost(f"the transaction lost its locks: {loss}; {_RETRY}")
-        if self.state is not State.IDLE:
-            self.die(death)
-        raise death from loss
-
-    def die(self, death: Exception) -> None:
-        super().die(death)
-        effects.note_conflict()
-
-    def after_rollback_to_savepoint(self) -> None:
-        """Abort if a statement collided with a unique value that this snapshot may not be able to see."""
-        self.undone()
-        if self._has_collided and self.has_snapshot and not self.applies:
-            self._has_collided = False
-            ((newest,),) = self.execute_internally("SELECT last_value FROM raftlog.newest")
-            if newest > self.base:
-                self.die(UniqueConflict(f"a concurrent transaction took the same key or unique value; {_RETRY}"))
-
-    def collided(self) -> None:
-        self._has_collided = True
+    def _add_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
+        self.feed.captured(table_schema, operation, values)
+        if operation == UPDATE:
+            width = len(table_schema.columns)
+            self.differences[table_schema.name] += row_number(values[width:]) - row_number(values[:width])
+        else:
+            self.differences[table_schema.name] += row_number(values) * (1 if operation == INSERT else -1)

@@ -1,4 +1,4 @@
-"""A thread that cancels local transactions that block the state machine, because log entries take priority."""
+"""A thread that ends local transactions that block the state machine, because log entries take priority."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ import logging
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from math import inf
 from typing import Any, Final
 
 import psycopg
@@ -18,15 +17,9 @@ from raftlog.runtime import clock
 
 logger = logging.getLogger("raftlog.apply")
 
-CHECK_INTERVAL: Final = 0.1  # seconds, which is also how long a running statement may block
-# Seconds for which any other transaction may. It may be about to hear from the leader that it has to roll back.
-PATIENCE: Final = 3.0
+CHECK_INTERVAL: Final = 0.1  # seconds
+PATIENCE: Final = 3.0  # seconds for which a transaction may block
 RECONNECT_AFTER: Final = 1.0  # seconds
-# Before it cancels a process, the thread takes an advisory lock with this key and the pid, as evidence.
-_CANCELLING: Final = 0x7261_6674
-WAS_CANCELLED: Final = f"""
-SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 AND classid = {_CANCELLING}
-                   AND objid::bigint = %s)"""
 # A transaction that has only read, such as that of pg_dump, and that is not one of raftlog's, which may be waiting for
 # this very entry. Those read raftlog_appliedindex, and unlike pg_dump never raftlog_fragments.
 _IS_READER: Final = """
@@ -39,9 +32,7 @@ SELECT a.pid, coalesce(a.application_name, ''), a.state, left(a.query, 200),
     CASE WHEN is_reader AND %(spares_readers)s
          THEN CASE WHEN delay >= 0 AND (%(waited)s::jsonb ->> a.pid::text)::float >= delay
                    THEN pg_terminate_backend(a.pid) END
-         WHEN a.pid = ANY(%(overdue)s) THEN pg_terminate_backend(a.pid)
-         WHEN a.state = 'active' AND a.query_start < clock_timestamp() - interval '{CHECK_INTERVAL} s'
-         THEN CASE WHEN pg_try_advisory_lock_shared({_CANCELLING}, a.pid) THEN pg_cancel_backend(a.pid) END END
+         WHEN a.pid = ANY(%(overdue)s) THEN pg_terminate_backend(a.pid) END
 FROM pg_stat_activity a, LATERAL ({_IS_READER}) AS reader,
     (SELECT setting::float / 1000 AS delay FROM pg_settings WHERE name = 'max_standby_streaming_delay') AS standby
 WHERE a.pid = ANY(pg_blocking_pids(%(pid)s))
@@ -59,14 +50,12 @@ def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
 
 
 class Unblocker(threading.Thread):
-    """Cancels the statements that block one connection, and ends the transactions that keep blocking it.
-
-    A cancelled statement runs again (statement_locks.py). An ended transaction raises a conflict.
+    """Ends the sessions that keep blocking one connection.
 
     It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
     """
 
-    def __init__(self, connection: psycopg.Connection[Any]) -> None:
+    def __init__(self, connection: psycopg.Connection[Any], *, spares_readers: bool = True) -> None:
         super().__init__(name="raftlog-unblocker", daemon=True)
         self._pid = connection.info.backend_pid
         self._parameters = parameters_of(connection)
@@ -74,7 +63,7 @@ class Unblocker(threading.Thread):
         # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
         self._open: object = None
         self.patience = PATIENCE  # likewise, for that transaction
-        self._spares_readers = True
+        self._spares_readers = spares_readers
 
     def begun(self, patience: float = PATIENCE) -> None:
         self._open, self.patience = object(), patience
@@ -114,13 +103,10 @@ class Unblocker(threading.Thread):
                 self._stopping.wait(RECONNECT_AFTER)
 
     def _watch(self, connection: psycopg.Connection[Any]) -> None:
-        seen, cancelled_at = self._open, inf
+        seen = self._open
         blocking_since: dict[int, float] = {}  # by pid
         while not self._stopping.wait(CHECK_INTERVAL):
             now, blockers = clock.monotonic(), []
-            if now > cancelled_at + PATIENCE:
-                cancelled_at = inf
-                connection.execute("SELECT pg_advisory_unlock_all()")
             if seen is not None and seen is self._open:
                 waited = {pid: now - since for pid, since in blocking_since.items()}
                 overdue = [pid for pid, seconds in waited.items() if seconds >= self.patience]
@@ -130,7 +116,6 @@ class Unblocker(threading.Thread):
             seen = self._open
             for pid, name, state, query, was_signalled in blockers:
                 if was_signalled:
-                    cancelled_at = now
                     logger.warning(
                         "database process %d (%s, %s) blocked the log and was cancelled. Shorten its transaction if "
                         "this happens often: %s",

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 
 from raftlog.backends.postgresql.transaction import Transaction
-from raftlog.conf import load_settings
 from raftlog.state_machine.tokens import postgresql_tokens, without_comments
 from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
@@ -15,13 +14,11 @@ WORDS = ("ANALYZE", "ANALYSE", "VACUUM")
 def after_statement(transaction: Transaction, sql: str) -> None:
     """Call this once the statement has succeeded on this connection."""
     ((search_path,),) = transaction.execute_internally("SHOW search_path")
-    is_undone = not transaction.in_autocommit  # the local transaction is rolled back even if it commits
+    origin = transaction.router.node_of(transaction.session)
 
     def send() -> None:
-        if is_undone:
-            transaction.execute_internally(sql)
         if not transaction.log.holds_write_lock:
-            transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, load_settings().node_id))
+            transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, origin))
 
     transaction.when_committed(send)
 

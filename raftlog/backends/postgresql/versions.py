@@ -46,13 +46,8 @@ class Versions(versions.BaseVersions):
             self._checkpoint = self._stored_tables()
         return self._checkpoint.get(name, versions.NO_VERSIONS)
 
-    def may_have_changed(self, names: set[str], base: int) -> set[str]:
-        return names if self._cursor.defers else super().may_have_changed(names, base)
-
     def close(self, index: int) -> bytes:
         recent = self.open()
-        newest = max(recent.last_data, recent.last_schema)
-        self._cursor.defer("SELECT setval('raftlog.newest', %s)", (newest,))
         checkpoint, due = self._checkpoint, self._due.tables
         encoded = super().close(index)
         if self._cursor.defers:  # the next transaction continues from here, unless this one fails
@@ -64,10 +59,8 @@ class Versions(versions.BaseVersions):
     def _write(self, sql: str, parameters: Sequence[object]) -> None:
         self._cursor.defer(sql, parameters)
 
-    def _stored_row(self, name: str, ids: Sequence[int]) -> Any:
-        # The subquery forces one index lookup per ID, whatever the planner believes about the table's size.
-        one = "SELECT changed FROM {}raftlog_rows WHERE name = %s AND id = given"
-        return self._rows(f"SELECT max(({one})) FROM unnest(%s::bigint[]) AS given", name, list(ids))[0][0]
+    def _stored_row(self, name: str, ids: Sequence[int]) -> None:
+        """Nothing is certified on PostgreSQL, so rows have no versions."""
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:

@@ -19,8 +19,8 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.entry import has_row
+from raftlog.backends.sqlite3.rolled_back import has_large_values
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.backends.transaction import has_large_values
 from raftlog.state_machine.sqlite.schema import Table, affinity
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES

@@ -54,7 +54,7 @@ class DrawnKeys:
 
     def draw(self, log: TransactionLog, draw: Draw, base: int) -> list[int]:
         """Wait for the leader. This does not use SQLite. Raises TransactionNotProposed."""
-        first, term, _ = log.draw_keys(draw)
+        first, term = log.draw_keys(draw)
         drawn = self.tables.setdefault(draw.table, _Drawn(base, term))
         drawn.term = term if term == drawn.term else 0
         drawn.keys.update(range(first, first + draw.count))

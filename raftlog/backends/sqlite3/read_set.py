@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from raftlog.backends.lookups import MAX_FOLLOWED, Found, KeyFinder
 from raftlog.backends.sqlite3.capture import changed_rows, table_schema_of
+from raftlog.backends.sqlite3.rolled_back import Reads
 from raftlog.backends.sqlite3.statements import EVERYTHING, StatementInfo
 from raftlog.backends.statements import Kind
-from raftlog.backends.transaction import Reads
 from raftlog.state_machine.sqlite.schema import Schema, Table
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 from raftlog.state_machine.transactions.write_set import Captured

@@ -31,11 +31,12 @@ from raftlog.backends.sqlite3.file import DatabaseFile
 from raftlog.backends.sqlite3.keys import DrawnKeys
 from raftlog.backends.sqlite3.pause import Pausing
 from raftlog.backends.sqlite3.read_set import ReadSet
+from raftlog.backends.sqlite3.rolled_back import RolledBackTransaction
 from raftlog.backends.sqlite3.row_locks import RowLocks
 from raftlog.backends.sqlite3.savepoints import Savepoints
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.statements import Kind
-from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.contention import ROW_ATTEMPTS
 from raftlog.client.exceptions import DatabaseLocked, NotReplicable, TransactionConflict, WriteLockLost, retry_error
@@ -62,8 +63,8 @@ OPTIMISTIC_WAIT: Final = 0.5
 Result = TypeVar("Result")
 
 
-class Transaction(BaseTransaction):
-    """The state, locks and captured changes of one connection's transaction. See BaseTransaction."""
+class Transaction(RolledBackTransaction):
+    """The state, locks and captured changes of one connection's transaction. See RolledBackTransaction."""
 
     altering: Altering
     applier: TransactionApplier

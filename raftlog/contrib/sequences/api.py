@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 from typing import TYPE_CHECKING, Final, Literal
 
-from django.db import router, transaction
+from django.db import connections, router, transaction
 from django.db.models import F
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
@@ -119,8 +119,11 @@ def _advance(key: str, using: str) -> int:
     rows = _model().objects.using(using)
     if rows.filter(pk=key, last__lt=LARGEST).update(last=F("last") + 1):
         return int(rows.values_list("last", flat=True).get(pk=key))
-    if rows.filter(pk=key).exists():
+    if rows.filter(pk=key, last=LARGEST).exists():  # on PostgreSQL, another transaction may just have started it
         raise ValueError(f"the sequence {key!r} is exhausted: {LARGEST} is used. Continue under another name")
+    if connections[using].vendor == "postgresql":  # of two transactions that start the sequence, one waits here
+        rows.bulk_create([_model()(pk=key, last=0)], ignore_conflicts=True)
+        return _advance(key, using)
     # If two transactions start the same sequence, one of them gets a UniqueConflict and is retried.
     return rows.create(pk=key, last=1).last
 

@@ -5,6 +5,9 @@ using this host's secret key, which reveals a wrong key, cluster name or address
 because nodes are started one at a time. So is anything that it finds and raftlog does not replicate, such as files
 beside the database and local caches.
 
+With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
+that a server's postgresql.conf and pg_hba.conf lack are printed below the table.
+
 exit codes:
   0  all checks passed
   1  a check failed; the table explains how to fix it
@@ -14,7 +17,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,9 +30,11 @@ from raftlog.backup.elsewhere import find_member
 from raftlog.backup.local_state import find_local_state
 from raftlog.checks import TAG
 from raftlog.cluster.ask import fetch_status
+from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
+from raftlog.node import database_access
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.port import port_of
 
@@ -42,20 +47,27 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     rows = settings_rows()
+    missing: MissingLines = {}
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
         rows += [directory_row(settings), database_row(settings), *pooler_rows(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
+        server_rows, missing = check_servers(settings, options["timeout"])
+        rows += server_rows
     output.show(table(["what", "result", "detail"], rows))
+    for node_id, files in missing.items():
+        for file, lines in files.items():
+            action = "restart" if file == "postgresql.conf" else "reload"
+            output.line("\n    ".join([f"\nOn {node_id}, add to {file} and {action} PostgreSQL:", *lines]))
     failed = any(row[1] == FAILED for row in rows)
-    output.result(
-        {"ok": not failed, "checks": [dict(zip(("what", "result", "detail"), row, strict=True)) for row in rows]}
-    )
+    results = [dict(zip(("what", "result", "detail"), row, strict=True)) for row in rows]
+    output.result({"ok": not failed, "checks": results, "missing_lines": missing})
     return int(failed)
 
 
 Row = tuple[str, str, str]
+MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file of its PostgreSQL server -> lines
 
 
 def settings_rows() -> list[Row]:
@@ -143,6 +155,48 @@ def peer_rows(settings: Settings, ask: Callable[[str], dict[str, Any]]) -> list[
         detail = f"{address}: {status['role']}" if right else f"{address} is node {status['node_id']}: fix MEMBERS"
         rows.append((f"peer {node_id}", OK if right else FAILED, detail))
     return rows
+
+
+def check_servers(settings: Settings, timeout: float) -> tuple[list[Row], MissingLines]:
+    """Test each member's PostgreSQL server from each other host."""
+    logged = {node_id: each["address"] for node_id, each in in_directory(settings).get("members", {}).items()}
+    members = {**(logged or settings.members), settings.node_id: settings.address}
+    if not database_access.is_needed(settings, members):
+        return [], {}
+    servers, attempts = database_access.survey(settings, members, timeout)
+    rows: list[Row] = []
+    missing: MissingLines = {}
+    for node_id in sorted(members):
+        what, server = f"PostgreSQL on {node_id}", servers.get(node_id)
+        if server is None or server["error"]:
+            rows.append((what, FAILED, server["error"]) if server else (what, WARNING, "not tested: no response"))
+            continue
+        clients = {name: address for name, address in members.items() if name != node_id}
+        if lines := database_access.missing_lines(settings, clients, server, attempts[node_id]):
+            missing[node_id] = lines
+        rows += [(what, *each) for each in server_results(settings, sorted(clients), server, attempts[node_id])]
+    return rows, missing
+
+
+def server_results(
+    settings: Settings, clients: list[str], server: dict[str, Any], attempts: dict[str, dict[str, Any]]
+) -> Iterator[tuple[str, str]]:
+    reached = [name for name, each in attempts.items() if each.get("identity") == server["identity"]]
+    if reached:
+        yield OK, f"reached from {', '.join(reached)}"
+    elif not server["is_listening"]:
+        yield FAILED, f"nothing listens at its published address ({server['where']})"
+    for name in sorted(attempts.keys() - reached):
+        wrong = f"{server['where']} leads to another database. Correct RAFTLOG['PUBLISHED_CONNECTION']."
+        yield FAILED, f"from {name}: {attempts[name]['error'] or wrong}"
+    if untested := [name for name in clients if name not in attempts]:
+        yield WARNING, f"not tested from {', '.join(untested)}. Check again once all nodes are running."
+    if (prepared := int(server["max_prepared_transactions"])) < int(server["max_connections"]):
+        effect = "a commit can fail under load" if prepared else "commits take turns and cannot be SERIALIZABLE"
+        yield WARNING, f"max_prepared_transactions is {prepared}, less than max_connections, so {effect}"
+    if settings.uses_tls and (plain := [name for name in reached if not attempts[name]["is_private"]]):
+        advice = "Set ssl = on in postgresql.conf, and OPTIONS['sslmode'] in DATABASES."
+        yield WARNING, f"unencrypted from {', '.join(plain)}, although the nodes use wss://. {advice}"
 
 
 def refuse_unapplied_migrations(alias: str) -> None:

@@ -25,14 +25,16 @@ from typing import Any, Final
 
 from django.conf import settings as django_settings
 from django.core.management.base import CommandError, CommandParser
+from django.db import connections
 
 from raftlog.cluster.status import in_directory
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, load_settings, parse_address
 from raftlog.deploy.environment import service_environment
 from raftlog.deploy.files import render_files
 from raftlog.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
+from raftlog.node import database_access
 from raftlog.storage.access import own_as_directory
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
@@ -70,7 +72,8 @@ def run(options: dict[str, Any], output: Output) -> None:
     choices.output.mkdir(parents=True, exist_ok=True)
     for path, text in paths.items():
         _write(path, text)
-    steps, notes = _steps(planned, choices), list(_notes(settings, planned))
+    steps = _postgresql_steps(settings, settings.members | logged, choices.user) | _steps(planned, choices)
+    notes = list(_notes(settings, planned))
     output.result({"files": list(paths), "steps": steps, "notes": notes})
     output.line(f"Wrote {', '.join(files)} to {choices.output}", style="green")
     for where, commands in steps.items():
@@ -113,6 +116,35 @@ def _write(path: Path, text: str) -> None:
     with open(descriptor, "w", encoding="utf-8") as file:
         own_as_directory(descriptor, str(path))
         file.write(text)
+
+
+def _postgresql_steps(settings: Settings, members: Mapping[str, str], user: str) -> dict[str, list[str]]:
+    """Assume PostgreSQL's default configuration, because the server may not be running yet."""
+    if not database_access.is_needed(settings, {**members, settings.node_id: settings.address}):
+        return {}
+    from psycopg.conninfo import conninfo_to_dict  # psycopg is optional
+
+    from raftlog.backends.postgresql.pooling import published_address
+
+    published = conninfo_to_dict(published_address(settings.database))
+    host, database = published["host"], str(published.get("dbname", "DATABASE"))
+    role = connections[settings.database].settings_dict["USER"] or user
+    return {
+        "In this host's postgresql.conf": [
+            f"listen_addresses = 'localhost,{host}'",
+            "max_prepared_transactions = 100  # the same as max_connections",
+            *(["ssl = on"] if settings.uses_tls else []),
+        ],
+        "In this host's pg_hba.conf": [
+            line
+            for node_id, address in sorted(members.items())
+            if node_id != settings.node_id
+            for line in database_access.hba_lines(
+                database, role, parse_address(address)[1], node_id, requires_tls=settings.uses_tls
+            )
+        ],
+        "To apply and test these lines": ["sudo systemctl restart postgresql", "manage.py raft check"],
+    }
 
 
 def _steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, list[str]]:

@@ -2,7 +2,8 @@
 
 A drained host fails its readiness probe, so that the load balancer sends requests elsewhere, and hands leadership to
 another voter. The command returns once the requests in progress have finished, and you can then stop the web server and
-the node. The node still votes and stores the log. The host stays drained across restarts.
+the node. The node still votes and stores the log. The host stays drained across restarts. On PostgreSQL, the
+command also waits until another host is the primary.
 
 Draining is refused if the other hosts could not continue without this one. With --undo, the command returns once the
 host is ready and the balancer has had time to notice, so that you can go on to the next host.
@@ -106,11 +107,18 @@ def _wait_until(timeout: float, why_not: Callable[[], str], returncode: int = 2)
 def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
     try:
         ask(settings, "follow_drain_marker", timeout=ANSWER_TIMEOUT)
-        is_leader = fetch_status(settings, timeout=ANSWER_TIMEOUT)["role"] == "leader"
+        status = fetch_status(settings, timeout=ANSWER_TIMEOUT)
     except NodeUnavailable:
         return ""  # it fails its probe already, and reads the marker when it starts
-    if is_leader and not may_lead:
+    if status["role"] == "leader" and not may_lead:
         return "no other voter has taken over leadership. The host stays drained. See `manage.py raft status`."
+    is_primary = (status.get("primary") or {}).get("node_id") == settings.node_id
+    has_other_leader = status.get("leader_id") not in ("", settings.node_id)
+    if is_primary and (has_other_leader or not may_lead):  # only another leader can take that role over
+        return (
+            f"{settings.node_id} is still the primary, so transactions run on its database server. The host stays "
+            "drained. See `manage.py raft status`, or raise --timeout."
+        )
     return ""
 
 

@@ -7,6 +7,8 @@ A voter is up if it responds, is in contact with the leader and reports no probl
 not. Problems are listed below the table, with the commands that fix them and the host to run each on. The admin's
 Cluster page shows the same information, and --json includes it as "conditions".
 
+On PostgreSQL, a line names the primary, whose server runs all transactions ("primary" in --json).
+
 With BACKUP_STORAGE or wss://, the newest backup and the first certificate to expire are shown too ("last_backup" and
 "first_expiry" in --json, with Unix times).
 
@@ -55,6 +57,7 @@ from raftlog.cluster.status import (
     feature_sentence,
     health,
     milliseconds,
+    primary_sentence,
     role_word,
     sentence,
     snapshot_of,
@@ -134,7 +137,8 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     ]
     summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
-    sentences = [feature_sentence(report), *date_sentences(report, clock.wall_microseconds() / 1e6)]
+    dates = date_sentences(report, clock.wall_microseconds() / 1e6)
+    sentences = [primary_sentence(report), feature_sentence(report), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report["conditions"]))
 

@@ -5,6 +5,8 @@ connected, have all committed entries and be eligible to lead (see `raft members
 priority wins, then the longest log. A voter with a higher priority than the new leader takes leadership back after a
 while; see `raft update`.
 
+On PostgreSQL, the command also waits until the new leader is the primary. Open transactions finish first.
+
 examples:
   manage.py raft transfer
   manage.py raft transfer b
@@ -41,6 +43,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(load_settings())
     before = cluster.leader_id
     if options["node_id"] == before:
+        _wait_for_primary(cluster, clock.monotonic() + options["timeout"], options["timeout"])
         output.result({"leader_id": before, "changed": False})
         output.line(f"{before} is already the leader")
         return
@@ -52,5 +55,18 @@ def run(options: dict[str, Any], output: Output) -> None:
             raise CommandError(text)
         clock.sleep(POLL_INTERVAL)
         cluster.refresh()
+    _wait_for_primary(cluster, deadline, options["timeout"])
     output.result({"leader_id": cluster.leader_id, "changed": True})
     output.line(f"{cluster.leader_id} leads in term {cluster.status['current_term']}", style="green")
+
+
+def _wait_for_primary(cluster: Cluster, deadline: float, timeout: float) -> None:
+    """Wait until the leader is also the primary, if the cluster has one."""
+    while (primary := cluster.status.get("primary")) and primary["node_id"] != cluster.leader_id:
+        if clock.monotonic() >= deadline:
+            raise CommandError(
+                f"{cluster.leader_id} leads, but {primary['node_id']} is still the primary after {timeout:g} s, so "
+                "transactions run on its database server: see `raft status`, or raise --timeout"
+            )
+        clock.sleep(POLL_INTERVAL)
+        cluster.refresh()

@@ -50,8 +50,8 @@ class PostgresqlGuard:
         self._has_commands = True  # whether check_entry() may run in this transaction
 
     def connected(self) -> None:
-        # After a crash, the node reapplies any lost entries from its own log.
-        self._execute("SET synchronous_commit = off")
+        # If a crash of the server lost entries, the node would confirm reads that miss them until it noticed.
+        self._execute("SET synchronous_commit = local")
 
     def begin(self, *, has_commands: bool = True) -> bool:
         # check_entry() leaves all constraints deferred. That is wrong for DEFERRABLE INITIALLY IMMEDIATE constraints,

@@ -1,11 +1,13 @@
 """Ensures that after a schema entry every host has the same rows as the entry's origin (rule: the origin's rows).
 
 A statement can compute values, such as the current time, random numbers or serial numbers for existing rows. Each host
-would compute different ones. For each table that may have such values (backends/altering.py), the origin does this:
+would compute different ones. For each table that may have such values (altering.py), a SQLite origin does this:
 
 1. It saves the table's rows (KeptTable), and rolls back.
 2. It performs a dry run, applying the entry in the same way as every host will.
 3. It adds the table's fingerprint to the entry, with the rows or columns that differ between the two runs.
+
+On PostgreSQL the primary commits the transaction itself, so it sends all values that may have been computed.
 
 A host whose table has the same fingerprint does nothing more. Other hosts take the values from the entry, which has all
 rows of a small table. For a large table it has the columns that are constant, and the columns that differed.
@@ -108,9 +110,20 @@ class KeptTable:
             return self._whole()
         if dry_run is None:
             return Altered(self.name, self.sum)
-        table_schema = self._table_schema
         other = dry_run.table_schema_of(self.name)
-        columns = self._differing(table_schema, dry_run.images(other, in_order=True)) if other is not None else None
+        return self._with(self._differing(self._table_schema, dry_run.images(other, in_order=True)) if other else None)
+
+    def computed(self, columns: list[int] | None) -> Altered:
+        """Like altered(), without a dry run: each host may have other values in `columns`, or anywhere if None."""
+        if self.sum == EMPTY or self._table_schema is None or self.size <= SMALL:
+            return self.altered(None)
+        if columns is None or not self._table_schema.unique.isdisjoint(columns):
+            return self._whole()
+        return self._with([at for at in columns if at not in dict(self._constants)])
+
+    def _with(self, columns: list[int] | None) -> Altered:
+        table_schema = self._table_schema
+        assert table_schema is not None
         if columns is None or not table_schema.unique.isdisjoint(columns):
             return self._whole()
         rows = (

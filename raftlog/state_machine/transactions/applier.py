@@ -17,7 +17,6 @@ from raftlog.state_machine.metadata.applied import DIALECTS
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
-from raftlog.state_machine.transactions.entry import TransactionEntry
 from raftlog.state_machine.transactions.fragments import FRAGMENT_TABLE, FragmentStore
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
@@ -35,7 +34,7 @@ from raftlog.state_machine.transactions.write_set import (
 class BaseApplier(ABC):
     """Applies transaction and schema entries through one connection. Each backend has a subclass."""
 
-    entry_class: type[TransactionEntry]
+    entry_class: Callable[[Any, int, WriteSet], Any]  # see TransactionEntry
 
     def __init__(self, cursor: Any, schema: Any, rows: Any, versions: BaseVersions, **reading: Any) -> None:
         self.cursor, self.connection = cursor, cursor.connection
@@ -85,7 +84,7 @@ class BaseApplier(ABC):
         if saved:
             self.cursor.execute("SAVEPOINT raftlog_entry")
         try:
-            apply_result = entry.run()
+            apply_result: ApplyResult = entry.run()
         except (Refused, self.connection.Error) as error:
             apply_result = error.apply_result if isinstance(error, Refused) else self.apply_result_of(error)
             if saved:

@@ -20,15 +20,14 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.runtime.ports import Reserved, RowName
+from raftlog.runtime.ports import RowName
 from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
-from raftlog.state_machine.transactions.write_set import DrawnFrom, WriteSet
+from raftlog.state_machine.transactions.write_set import DrawnFrom
 
 MAX_SUSPECTS: Final = 10_000
 MAX_NAMED: Final = 64  # rows that a conflict names. Where more were read, it names their table instead
-DANGLING: Final = "it violates a foreign key constraint: "  # begins the reason of such a result at READ COMMITTED
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -51,7 +50,6 @@ class ApplyResult(NamedTuple):
     reason: str = ""
     first_key: int = 0
     rows: tuple[RowName, ...] = ()  # those that a conflict was about, if it is known (rule: row locks)
-    reserved: Reserved | None = None  # the result of a Reserve step
 
 
 APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
@@ -60,7 +58,7 @@ _apply_result_decoder = msgspec.msgpack.Decoder(ApplyResult)
 
 def encode_apply_result(apply_result: ApplyResult) -> bytes:
     """Encode the result for the client session, which stores it in case the entry is repeated."""
-    return _encode(apply_result if apply_result.rows or apply_result.reserved else apply_result[:3])
+    return _encode(apply_result if apply_result.rows else apply_result[:3])
 
 
 def decode_apply_result(result: bytes) -> ApplyResult:
@@ -126,14 +124,6 @@ def _changed_rows(versions: BaseVersions, base: int, name: str, keys: list[tuple
         return [(name, None)]
     changed = [key for key in keys if key != MANY_VALUES and versions.newest_row(name, [key], base) > base]
     return [(name, each) for each in sorted(ids_of(changed))]
-
-
-def check_tables_unchanged(versions: BaseVersions, write_set: WriteSet) -> None:
-    """Raise Refused if a table that a migration used has changed since it saw that table (rule: table locks)."""
-    bases = write_set.bases or {}
-    used = {*bases, *write_set.read_tables, *dict(write_set.tables), *(each.table for each in write_set.altered)}
-    for name in sorted(used):
-        check_unchanged_since(versions, bases.get(name, write_set.base), [name], (), ())
 
 
 def check_keys_in_order(versions: BaseVersions, drawn: DrawnFrom, counter: Callable[[str], int]) -> None:

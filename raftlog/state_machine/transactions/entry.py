@@ -18,14 +18,12 @@ from raftlog.state_machine.metadata.running_hash import encode_differences
 from raftlog.state_machine.transactions.altered import adopt
 from raftlog.state_machine.transactions.certify import (
     APPLIED,
-    DANGLING,
     ApplyResult,
     ApplyStatus,
     ForeignKeyCheck,
     Refused,
     Unexplained,
     check_keys_in_order,
-    check_tables_unchanged,
     check_unchanged_since,
     related_tables,
 )
@@ -42,7 +40,6 @@ from raftlog.state_machine.transactions.versions import (
 from raftlog.state_machine.transactions.write_set import (
     FAST_PATH,
     INSERT,
-    READ_COMMITTED,
     SOLE_WRITER,
     UPDATE,
     Addition,
@@ -52,12 +49,8 @@ from raftlog.state_machine.transactions.write_set import (
     Deletes,
     Fragment,
     Inserts,
-    Notifications,
     Replay,
-    Reserve,
-    SearchPath,
     SequenceSet,
-    SequenceState,
     Statement,
     Statistics,
     Updates,
@@ -68,13 +61,12 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 _LAST_KEY: Final = 2**63 - 1
-# Step type -> the method that applies it. Each vendor has only the methods for its own steps.
+# Step type -> the method that applies it.
 _STEPS: Final[dict[type, str]] = {Inserts: "insert", Updates: "update", Deletes: "delete", Statement: "statement"}
-_STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence", Reserve: "reserve", SearchPath: "search_path"})
+_STEPS.update({VirtualWrite: "write_virtual", SequenceSet: "sequence"})
 _STEPS.update({Checksum: "checksum", Statistics: "statistics", UpkeepStatement: "upkeep"})
-_STEPS.update({Replay: "replay", Fragment: "store", Addition: "add", SequenceState: "sequence_state"})
-_STEPS.update({Notifications: "notify"})
-_Unseen = Reserve | Checksum | Upkeep | Fragment | Notifications  # they change nothing that certification looks at
+_STEPS.update({Replay: "replay", Fragment: "store", Addition: "add"})
+_Unseen = Checksum | Upkeep | Fragment  # they change nothing that certification looks at
 
 
 class TransactionEntry(ABC):
@@ -127,8 +119,6 @@ class TransactionEntry(ABC):
                 if is_large:
                     self._bound_memory()
             if self.checks_references and (reason := self.references.dangling()):
-                if self.write_set.flags & READ_COMMITTED:
-                    raise Refused(ApplyStatus.INTEGRITY, DANGLING + reason)
                 raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, reason)
             self.record()
             if self.is_schema:
@@ -165,17 +155,14 @@ class TransactionEntry(ABC):
             return  # nothing has changed since its base
         if write_set.flags & SOLE_WRITER:  # rule: cluster's write lock
             raise Refused(ApplyStatus.CONFLICT, f"others have written since entry {base}")
-        if write_set.bases is not None and recent.last_schema <= base:
-            check_tables_unchanged(self.versions, write_set)
-            return
-        if self.is_schema or write_set.bases is not None:
+        if self.is_schema:
             raise Refused(ApplyStatus.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
         self._certify_rows()
 
     def _certify_rows(self) -> None:
         write_set, base = self.write_set, self.write_set.base
         rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
-        for step in () if write_set.flags & READ_COMMITTED else write_set.steps:
+        for step in write_set.steps:
             if isinstance(step, (Updates, Deletes)):
                 name, table_schema = self.table_schema(step.table)
                 width = len(table_schema.key)
@@ -418,9 +405,7 @@ class TransactionEntry(ABC):
         base = self.write_set.base
         if not self.is_certified or not base:
             return None
-        if (
-            row is None or self.write_set.flags & READ_COMMITTED
-        ):  # otherwise the row's version already shows that no entry changed it
+        if row is None:  # otherwise the row's version already shows that no entry changed it
             versions = {name.lower(): found for name, found in self.versions.tables().items()}
             for name in related_tables(self.schema, (name for name, _ in self.write_set.tables)):
                 found = versions.get(name, NO_VERSIONS)

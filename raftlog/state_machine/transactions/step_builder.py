@@ -11,10 +11,10 @@ from raftlog.state_machine.transactions.spool import Spool
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
+    HAS_NOTIFICATIONS,
     HAS_REPLAYS,
     HAS_STATEMENTS,
     INSERT,
-    SETS_SEQUENCES,
     Addition,
     Assigned,
     Captured,
@@ -23,8 +23,8 @@ from raftlog.state_machine.transactions.write_set import (
     Notifications,
     Replay,
     SearchPath,
+    SequencePositions,
     SequenceSet,
-    SequenceState,
     Statement,
     Step,
     Updates,
@@ -119,7 +119,7 @@ class StepBuilder:
             self._mergeable.clear()
 
     def _add_step(
-        self, step: Statement | SequenceSet | SequenceState | Notifications | SearchPath | Replay | Addition
+        self, step: Statement | SequenceSet | SequencePositions | Notifications | SearchPath | Replay | Addition
     ) -> None:
         # Never merge across a statement. Rows that this write set wrote still need no hash.
         self._mergeable.clear()
@@ -131,8 +131,8 @@ class StepBuilder:
             self.flags |= HAS_REPLAYS
             self.read_tables.update(step.reads, [step.table])
             self._name_table(step.table)
-        elif isinstance(step, SequenceState):
-            self.flags |= SETS_SEQUENCES
+        elif isinstance(step, Notifications):
+            self.flags |= HAS_NOTIFICATIONS
         elif isinstance(step, Addition):
             self._name_table(step.table)
 

@@ -21,7 +21,7 @@ OWN_TABLES: Final = (
     "raftlog_sessionresult",
     "raftlog_tables",
     "raftlog_rows",
-    "raftlog_sequences",
+    "raftlog_commands",
     "raftlog_fragments",
     *NODE_LOCAL_TABLES,
 )

@@ -20,6 +20,7 @@ from raftlog.state_machine.metadata.applied import DIALECTS, ROW
 from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, Unhashed, add
 from raftlog.state_machine.transactions.row_ids import Key, ids_of, offset, unpacked
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, TableSchema
+from raftlog.state_machine.transactions.write_set import Primary
 
 # If a write set has more rows of one table than this, it updates the version of the whole table instead. If it has more
 # lookup values, MANY_VALUES stands for all of them.
@@ -80,6 +81,9 @@ class Recent(msgspec.Struct, array_like=True):
     # The versions set since the last checkpoint.
     tables: dict[str, TableVersions] = {}
     rows: dict[str, dict[int, int]] = {}  # by table and ID
+    # PostgreSQL: the primary, and the transactions that Abort entries have rolled back in its epoch.
+    primary: Primary | None = None
+    aborted: tuple[str, ...] = ()
 
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -14,15 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.exceptions import InvalidEntry
-from raftlog.runtime.lock_modes import Locking
-from raftlog.runtime.ports import Position
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -34,8 +30,8 @@ FAST_PATH: Final = 4  # did not run before, so new rows have no keys and a const
 SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
 HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
 HAS_REPLAYS: Final = 32  # it has Replay steps
-SETS_SEQUENCES: Final = 64  # it has SequenceState steps. It is proposed as a schema entry, which the leader notices
-READ_COMMITTED: Final = 128  # its rows were locked, so they are certified by their old values, not their versions
+HAS_NOTIFICATIONS: Final = 64  # it has Notifications steps
+CHANGES_PRIMARY: Final = 128  # its step is a Primary
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -84,27 +80,27 @@ class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
     value: int | None
 
 
-class Reserve(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """PostgreSQL: lets the leadership `leader` hand out `count` more values of a sequence (rule: sequences).
+class Primary(msgspec.Struct, array_like=True, frozen=True, tag=5):
+    """PostgreSQL: the member whose server runs the transactions, and a libpq connection string for it (rule: primary).
 
-    They follow `position` if the sequence is still in `epoch`. With `sets`, the sequence is set to `position` instead,
-    unless `epoch` is given and has ended.
+    `epoch` is the index of the entry that chose it. In that entry's step, it is the epoch that ends.
     """
 
-    sequence: str
-    count: int
-    leader: str = ""
-    epoch: int | None = None
-    position: Position | None = None
-    sets: bool = False
+    node_id: str
+    address: str
+    epoch: int
 
 
-class SequenceState(msgspec.Struct, array_like=True, frozen=True, tag=14):
-    """PostgreSQL: the position of a sequence that the transaction has created or restarted."""
+class Abort(msgspec.Struct, array_like=True, frozen=True, tag=16):
+    """PostgreSQL: rolls back a prepared transaction that has no entry so far, and rejects any later entry of it."""
 
-    sequence: str
-    position: Position
-    is_scratch: bool = False  # it is only where the next statement starts, and the replicated state is unchanged
+    gid: str
+
+
+class SequencePositions(msgspec.Struct, array_like=True, frozen=True, tag=14):
+    """PostgreSQL: the name, last value and is_called of each sequence that the transaction has used."""
+
+    positions: list[tuple[str, int, bool]]
 
 
 class Notifications(msgspec.Struct, array_like=True, frozen=True, tag=15):
@@ -186,7 +182,7 @@ Captured = (
     | tuple[Any, ...]
     | Statement
     | SequenceSet
-    | SequenceState
+    | SequencePositions
     | Notifications
     | VirtualWrite
     | SearchPath
@@ -238,9 +234,10 @@ Step = (
     | Deletes
     | Statement
     | SequenceSet
-    | SequenceState
     | Notifications
-    | Reserve
+    | Primary
+    | Abort
+    | SequencePositions
     | Checksum
     | VirtualWrite
     | SearchPath
@@ -288,6 +285,31 @@ class DrawnFrom(msgspec.Struct, array_like=True, frozen=True):
     term: int
 
 
+class CommandResult(msgspec.Struct, array_like=True, frozen=True):
+    """PostgreSQL: how a queued command has ended. `header` is that of its entry. The last three are a Result."""
+
+    header: bytes
+    name: str
+    status: int
+    at: int
+    result: bytes
+
+
+class Origin(msgspec.Struct, array_like=True, frozen=True):
+    """PostgreSQL: the transaction on the primary, and what every host records about it.
+
+    The primary's own apply commits that transaction without seeing its rows, so it could not compute the rest.
+    """
+
+    epoch: int
+    gid: str
+    differences: dict[str, bytes]  # by table: how much its fingerprint changes
+    replayed: list[str]  # the tables of its large statements
+    views: list[str]  # those in WriteSet.altered that are materialized views, and so have no fingerprint
+    changes: bytes  # the encoded groups for the change feed
+    command: CommandResult | None = None
+
+
 class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     """One transaction. `base` is the applied index of the state that it saw."""
 
@@ -308,12 +330,9 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
     drawn: list[DrawnFrom] = []
-    # For a migration on PostgreSQL: each table that it has locked, and the entry as of which it saw that table.
-    bases: dict[str, int] | None = None
     # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
-    # PostgreSQL: the locks that it needs and ends. Only the leader uses this (rule: lock table).
-    locking: Locking | None = None
+    origin: Origin | None = None
 
     @property
     def is_schema(self) -> bool:
@@ -326,7 +345,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     @property
     def is_applied_alone(self) -> bool:
         """Whether it may take long, so that it must not be repeated when another entry of its batch fails."""
-        return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS | SETS_SEQUENCES)) or self.fragments is not None
+        return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS | CHANGES_PRIMARY)) or self.fragments is not None
 
     @property
     def foreign_keys_off(self) -> bool:
@@ -340,10 +359,6 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
 
 _write_set_encoder = msgspec.msgpack.Encoder()
 _write_set_decoder = msgspec.msgpack.Decoder(WriteSet)
-_BEFORE_LOCKING: Final = [(name, msgspec.Raw) for name in takewhile("locking".__ne__, WriteSet.__struct_fields__)]
-_locking_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(
-    msgspec.defstruct("Locks", [*_BEFORE_LOCKING, ("locking", Locking | None)], array_like=True)
-)
 
 
 def encode_write_set(write_set: WriteSet) -> bytes:
@@ -367,20 +382,9 @@ def decode_write_set(body: bytes) -> WriteSet:
     return write_set
 
 
-def reservation(step: Reserve | Checksum) -> bytes:
+def reservation(step: Checksum) -> bytes:
     """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
     return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
-
-
-def locking_of(payload: bytes) -> Locking | None:
-    """Return the `locking` of an entry without decoding its rows."""
-    if payload[0] not in (TRANSACTION, SCHEMA):
-        return None
-    try:
-        locking: Locking | None = _locking_decoder.decode(memoryview(payload)[HEADER_BYTES:]).locking
-    except msgspec.MsgspecError:
-        return None
-    return locking
 
 
 def is_same(left: Value, right: Value) -> bool:

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import atexit
 import os
-from contextlib import nullcontext
+import threading
+from contextlib import suppress
 
 import psycopg
 from django.db import connections
+from psycopg.conninfo import make_conninfo
 
 from raftlog.backends.postgresql.apply import TransactionApplier
-from raftlog.client.inline_locks import InlineLocks
-from raftlog.client.lock_owner import LockOwner
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.consensus import entries as kinds
-from raftlog.runtime.ports import DrawnKeys
-from raftlog.runtime.ranges import Ranges
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import sum_of
-from raftlog.state_machine.transactions.write_set import SETS_SEQUENCES, reservation
+from raftlog.state_machine.transactions.write_set import (
+    CHANGES_PRIMARY,
+    FORMAT,
+    Primary,
+    WriteSet,
+    encode_write_set,
+)
 from tests import services
 
 SCHEMA = """
@@ -54,6 +57,7 @@ def settings(number: int, tables: str = "", isolation: str = "", **options) -> d
             atexit.register(drop_all, server)
         _made.append(name)
     with connect({**server, "NAME": name}) as raw:
+        roll_back_prepared(raw)
         raw.execute(
             "DO $$ DECLARE made name; BEGIN FOR made IN SELECT nspname FROM pg_namespace WHERE nspname !~ '^pg_' "
             "AND nspname <> 'information_schema' LOOP EXECUTE format('DROP SCHEMA %I CASCADE', made); END LOOP; "
@@ -67,7 +71,16 @@ def connect(database: dict) -> psycopg.Connection:
     return psycopg.connect(**where, dbname=database["NAME"], autocommit=True)
 
 
+def roll_back_prepared(raw: psycopg.Connection) -> None:
+    """A prepared transaction outlives its session, and keeps its database from being dropped."""
+    for (gid,) in raw.execute("SELECT gid FROM pg_prepared_xacts WHERE database = current_database()").fetchall():
+        raw.execute(f"ROLLBACK PREPARED '{gid}'")
+
+
 def drop_all(server: dict) -> None:
+    for name in _made:
+        with suppress(psycopg.OperationalError), connect({**server, "NAME": name}) as raw:
+            roll_back_prepared(raw)
     with connect({**server, "NAME": "postgres"}) as admin:
         for name in _made:
             admin.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
@@ -111,6 +124,7 @@ class Replica:
             assert not self.applier.versions.table(name).remainder(scanned.get(name, bytes(16))).is_edit, name
 
     def close(self) -> None:
+        self.applier.close()
         self.connection.close()
 
 
@@ -170,56 +184,47 @@ class Database(Running):
 
 
 class Host(Running):
-    """One node and its application: `holds_write_lock` False, as with a real node, which applies on its own
-    connection."""
+    """An application, and a node that applies the log on a connection of its own. It is its own TransactionLog."""
 
     holds_write_lock = False
     timeout = 10.0
 
     def __init__(self, cluster: Cluster, number: int, tables: str, **options) -> None:
         self.cluster = cluster
-        self.name = f"pghost{number}"
-        self._locks = InlineLocks()
+        self.name = self.node_id = f"pghost{number}"
         database = settings(number, tables, **options)
-        super().__init__(self.name, database, self)  # the host is its own log: see commit()
-        self.replica = Replica(database)  # the node: it applies to the same database on a connection of its own
+        super().__init__(self.name, database, self)
+        self.address = make_conninfo(host=database["HOST"], port=database["PORT"], dbname=database["NAME"])
+        self.replica = Replica(database)
+        self.replica.applier.node_id = self.node_id
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
     def commit(self, write_set, body, applier, lock) -> ApplyResult:
-        """Append the entry to the log. Returns its verdict, once this host's node has applied the log up to it."""
-        index = len(self.cluster.entries) + 1
-        with self._locks.applying(write_set.locking, index) if write_set.locking else nullcontext():
+        """Append the entry to the log. Returns its result once the primary and this host have applied it."""
+        with self.cluster.lock:
             self.cluster.entries.append(body)
-            if write_set.is_schema or write_set.flags & SETS_SEQUENCES:
-                self.cluster.ranges.appended([bytes([kinds.SCHEMA])], index)
+            self.cluster.primary.catch_up()
             return self.catch_up()
 
     def require_space(self, log, database):
         """These hosts have room for anything."""
 
-    def lock_owner(self) -> LockOwner:
-        """Each host has locks of its own, as if the leader kept losing them. These tests are about conflicts."""
-        return LockOwner(lambda: (self._locks, b"host"), self.timeout)
-
-    def draw_keys(self, draw) -> DrawnKeys:
-        return DrawnKeys(0, 1, self.cluster.ranges.move(draw.table, draw.count, draw.move))
-
-    def reserve(self, reserve) -> ApplyResult:
-        self.cluster.entries.append(reservation(reserve))
-        return self.catch_up()
-
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         return float("inf")  # the test decides how far this host lags
 
-    def catch_up(self, upto: int | None = None) -> ApplyResult:
-        for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
-            self.apply_results.append(self.replica.applier.apply_alone(index, self.cluster.entries[index - 1]))
-        return self.apply_results[-1] if self.apply_results else ApplyResult(ApplyStatus.APPLIED)
+    def read_index(self) -> int:
+        return 0  # the primary never lags
 
-    @property
-    def holds_locks(self) -> bool:
-        """Applying here would wait for the transaction that is open."""
-        return self.interceptor.capture.has_changes
+    def wake_node(self) -> None:
+        """Its node is always there."""
+
+    def catch_up(self, upto: int | None = None) -> ApplyResult:
+        with self.cluster.lock:
+            entries = self.cluster.entries[:upto]
+            for index in range(len(self.apply_results) + 1, len(entries) + 1):
+                self.apply_results.append(self.replica.applier.apply_alone(index, entries[index - 1]))
+                self.replica.connection.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [index])
+            return self.apply_results[-1] if self.apply_results else ApplyResult(ApplyStatus.APPLIED)
 
     def close(self) -> None:
         super().close()
@@ -227,17 +232,29 @@ class Host(Running):
 
 
 class Cluster:
-    """The shared log and its hosts. assert_equal() lets all hosts catch up, and compares them."""
+    """The shared log and its hosts, of which the first is the primary until elect()."""
 
     def __init__(self, count: int, tables: str = "", **options) -> None:
         self.entries: list[bytes] = []  # the log: a host appends to it when it commits
-        self.elect()
+        self.lock = threading.RLock()
         self.hosts = [Host(self, number, tables, **options) for number in range(count)]
+        self.epoch = 0
+        self.elect(self.hosts[0])
 
-    def elect(self) -> None:
-        self.ranges = Ranges(f"the leader after entry {len(self.entries)}")
+    def append(self, step, flags: int = 0) -> None:
+        """Append an entry as a node does, and have all hosts apply it."""
+        with self.lock:
+            self.entries.append(encode_write_set(WriteSet(FORMAT, 0, flags, [], [step], [], [])))
+            for host in self.hosts:
+                host.catch_up()
+
+    def elect(self, host: Host) -> None:
+        """Make a host the primary at once, without waiting for open transactions."""
+        self.append(Primary(host.node_id, host.address, self.epoch), CHANGES_PRIMARY)
+        self.primary, self.epoch = host, len(self.entries)
 
     def assert_equal(self) -> None:
+        """Let all hosts catch up, and compare them."""
         first, *others = self.hosts
         first.catch_up()
         first.replica.assert_fingerprints()

@@ -13,7 +13,6 @@ from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints.differences import remainders
 from raftlog.state_machine.metadata.tables import ensure_tables
-from tests.backends.conftest import end_with
 from tests.backends.postgresql import SCHEMA, Cluster, Running, connect
 from tests.waiting import wait_until
 
@@ -30,55 +29,13 @@ def host(django_db_blocker):
             cluster.close()
 
 
-def copy_of(host) -> Running:
-    """Another connection to the same database, as another thread's."""
-    return Running(f"{host.name}-copy", host.connection.settings_dict, host)
-
-
-def applying_in_a_thread(host, work, may_close=None):
-    done = threading.Event()
-
-    def run():
-        applier = copy_of(host)
-        port = applier.connection.apply_port()
-        with transaction.atomic(applier.alias):
-            work(applier, port)
-        if may_close is not None:
-            done.set()
-            may_close.wait(60)
-        applier.close()
-        done.set()
-
-    thread = threading.Thread(target=run, daemon=True)
-    thread.start()
-    return done, thread
-
-
-@pytest.mark.parametrize("waits", ["for its client", "in a statement"])
-def test_apply_wins_over_a_local_transaction_that_blocks_it(host, waits):
-    def work(applier, port):
-        applier.run("UPDATE worded SET n = n + 10")
-
-    may_close = threading.Event()
-    with pytest.raises(TransactionConflict, match="blocked a log entry"), transaction.atomic(host.name):  # noqa: PT012 (one block)
-        host.run("UPDATE worded SET n = 5 WHERE word = 'a'")
-        done, thread = applying_in_a_thread(host, work, may_close)
-        if waits == "in a statement":
-            host.run("SELECT pg_sleep(60)")
-        assert done.wait(60)
-        host.run("SELECT 1")
-    may_close.set()
-    thread.join(60)
-    assert host.run("SELECT n FROM worded") == [(11,), (11,)]  # the connection is made again
-
-
 def terminate(raw):
     with psycopg.connect(**parameters_of(raw), autocommit=True) as other:
         other.execute("SELECT pg_terminate_backend(%s, 60000)", [raw.info.backend_pid])
 
 
 def test_a_transaction_whose_session_ends_without_a_message_conflicts(host):
-    with pytest.raises(TransactionConflict, match="session has ended"), transaction.atomic(host.name):  # noqa: PT012 (one block)
+    with pytest.raises(TransactionConflict, match="has ended"), transaction.atomic(host.name):  # noqa: PT012 (one block)
         host.run("UPDATE worded SET n = 5")
         terminate(raw := host.connection.connection)
         raw.pgconn.consume_input()
@@ -95,54 +52,17 @@ def test_a_session_that_ends_after_the_entry_is_no_reason_to_retry(host, monkeyp
 
     commit = host.commit
     monkeypatch.setattr(host, "commit", commit_and_terminate)
-    with pytest.raises(OperationalError) as caught, transaction.atomic(host.name):  # noqa: PT012 (one block)
-        host.run("SET timezone = 'Asia/Tokyo'")  # it is sent again after the commit
+    with transaction.atomic(host.name):
+        host.run("SET timezone = 'Asia/Tokyo'")
         host.run("UPDATE worded SET n = n + 1")
-    assert not isinstance(caught.value, TransactionConflict)
     host.connection.close()
     assert host.run("SELECT n FROM worded") == [(2,), (2,)]
-
-
-def test_a_statement_that_blocks_apply_runs_again_and_keeps_its_transaction(host):
-    def work(applier, port):
-        wait_until(lambda: applier.run("SELECT pg_stat_clear_snapshot()") and applier.run(sleeping), "it has the row")
-        applier.run("UPDATE worded SET n = n + 10 WHERE word = 'a'")
-
-    sleeping = "SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'PgSleep' AND pid = " + str(
-        host.connection.connection.info.backend_pid
-    )
-    may_close = threading.Event()
-    done, thread = applying_in_a_thread(host, work, may_close)
-    host.confirm_reads = lambda max_age: done.wait(60) if host.holds_locks else float("inf")
-    with transaction.atomic(host.name):
-        host.run("UPDATE worded SET n = 2 WHERE word = 'b'")
-        host.run("UPDATE worded SET n = n * 2 WHERE word = 'a' RETURNING pg_sleep(CASE n WHEN 2 THEN 60 ELSE 0 END)")
-        assert host.run("SELECT n FROM worded ORDER BY word") == [(22,), (2,)]
-        transaction.set_rollback(True, host.name)
-    may_close.set()
-    thread.join(60)
 
 
 def test_a_statement_that_somebody_else_cancels_stays_cancelled(host):
     with pytest.raises(OperationalError, match="user request") as caught:
         host.run("UPDATE worded SET n = 2 RETURNING pg_cancel_backend(pg_backend_pid()), pg_sleep(60)")
     assert not isinstance(caught.value, TransactionConflict)
-
-
-def test_commands_are_captured_and_draw_from_the_replicated_counter(host):
-    def work(applier, port):
-        applier.run("INSERT INTO parent (name) VALUES ('by hand')")
-        keys = applier.connection.automatic_keys("parent", 2)
-        assert keys[1] == keys[0] + 1
-        port.record(7)
-        end_with(port, 7)
-
-    done, thread = applying_in_a_thread(host, work)
-    assert done.wait(60)
-    thread.join(60)
-    host.replica.assert_fingerprints()
-    assert host.replica.applier.versions.tables()["parent"].changed == 7
-    assert host.replica.applier.applied_index == 7
 
 
 def test_an_edit_with_the_triggers_switched_off_is_noticed(host):

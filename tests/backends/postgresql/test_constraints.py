@@ -1,15 +1,11 @@
-"""Apply checks constraints as PostgreSQL does, although the server's own triggers don't fire."""
+"""Constraints hold across hosts as on one server, although no trigger fires where rows are repeated."""
 
 from contextlib import closing, suppress
-from itertools import product
 
 import psycopg
 import pytest
-from msgspec.structs import replace
+from django.db import IntegrityError
 
-from raftlog.state_machine.port import Mode, RetryBatch
-from raftlog.state_machine.transactions.certify import APPLIED
-from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests import services
 from tests.backends import postgresql
 
@@ -141,38 +137,24 @@ def require(major):
             services.missing(f"needs PostgreSQL {major}")
 
 
-def server_accepts(raw, statements):
-    with suppress(psycopg.IntegrityError), raw.transaction(force_rollback=True):
-        return bool(
-            raw.execute(f"SET LOCAL raftlog.rows = '-'; {'; '.join(statements)}; SET CONSTRAINTS ALL IMMEDIATE")
-        )
+def accepts(run, sql):
+    with suppress(psycopg.IntegrityError, IntegrityError):
+        run(sql)
+        return True
     return False
 
 
-def apply_accepts(applier, entries, mode):
-    """Each entry passes certification, so that only its rows decide."""
-    found = False
-    with suppress(RetryBatch), applier.pipelined() if mode is Mode.TOGETHER else applier.transaction_for(None):
-        write_sets = [replace(decode_write_set(body), base=base) for base, body in enumerate(entries)]
-        results = [applier.apply(each.base + 1, each, mode) for each in write_sets]
-        applier.cursor.execute("SELECT")  # sends what is deferred
-        found = results == [APPLIED, APPLIED]
-        raise RetryBatch(mode)  # rolls back
-    return found
-
-
 @pytest.mark.parametrize("name", [name if CASES[name][0] <= 15 else pytest.param(name, marks=NEWEST) for name in CASES])
-def test_concurrent_changes_are_applied_only_if_the_server_accepts_them_in_that_order(name):
+def test_changes_from_two_hosts_are_accepted_only_if_one_server_accepts_them_in_that_order(name):
     major, schema, *statements = CASES[name]
     require(major)
-    with closing(postgresql.Cluster(2, schema)) as cluster:
+    with (
+        closing(postgresql.Cluster(2, schema)) as cluster,
+        postgresql.connect(postgresql.settings(2, schema)) as stock,
+    ):
         for host, sql in zip(cluster.hosts, statements, strict=True):
-            host.catch_up = lambda upto=None: APPLIED  # so that neither sees the other's change
-            host.run(sql)
-        replica = cluster.hosts[0].replica
-        for order, mode in product((1, -1), (Mode.TOGETHER, Mode.GUARDED)):
-            expected = server_accepts(replica.connection, statements[::order])
-            assert apply_accepts(replica.applier, cluster.entries[::order], mode) == expected, (order, mode)
+            assert accepts(host.run, sql) == accepts(stock.execute, sql)
+        cluster.assert_equal()
 
 
 @NEWEST

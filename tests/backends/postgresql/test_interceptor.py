@@ -281,7 +281,6 @@ def test_a_failed_schema_change_leaves_nothing(database):
 
 
 REFUSED = [
-    ("CREATE TEMP VIEW t AS SELECT 1", "temporary"),
     ("CREATE UNLOGGED TABLE t (a int)", "unlogged"),
     ("ALTER TABLE parent SET UNLOGGED", "unlogged"),
     ("PREPARE TRANSACTION 'x'", "two-phase"),

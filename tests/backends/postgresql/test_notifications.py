@@ -6,8 +6,9 @@ import psycopg
 import pytest
 from django.db import transaction
 
+from raftlog.backends.postgresql.apply import ABORTED
 from raftlog.backends.postgresql.rewriting import restore_definitions, rewritten
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.backends.postgresql import Cluster, connect, settings
 from tests.backends.postgresql.test_sequences import outcome
@@ -121,7 +122,7 @@ def test_a_transaction_that_listens_receives_its_own_notifications_unless_it_fai
         host.run("LISTEN work; LISTEN done; NOTIFY work, %s", "own")
         host.run("SELECT pg_notify(%s, '100%%')", "work")
     assert received(host.connection.connection) == [("work", "own"), ("work", "100%")]
-    monkeypatch.setattr(host, "commit", lambda *entry: ApplyResult(ApplyStatus.CONFLICT, "another entry was first"))
+    monkeypatch.setattr(host, "commit", lambda *entry: ApplyResult(ApplyStatus.CONFLICT, ABORTED))
     with pytest.raises(TransactionConflict), transaction.atomic(host.name):
         host.run("UNLISTEN work; LISTEN more; NOTIFY work")
     assert sorted(host.run("SELECT pg_listening_channels()")) == [("done",), ("work",)]
@@ -151,3 +152,12 @@ def test_the_definitions_work_without_raftlog_again(cluster):
 )
 def test_other_code_is_left_alone(body):
     assert rewritten(body, "plpgsql") == body
+
+
+def test_a_notification_that_cannot_be_rewritten_is_refused(cluster):
+    host = cluster.hosts[1]
+    host.run("CREATE FUNCTION run(sql text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; END'")
+    for sql in ("SELECT run('NOTIFY work')", "INSERT INTO ruled SELECT 1 FROM run('NOTIFY work')"):
+        with pytest.raises(NotReplicable, match="cannot rewrite"):
+            host.run(sql)
+    assert host.run("TABLE ruled") == []

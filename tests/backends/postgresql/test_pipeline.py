@@ -4,6 +4,7 @@ import random
 import threading
 from contextlib import closing, contextmanager
 
+import msgspec
 import pytest
 from django.db import connection
 
@@ -14,16 +15,24 @@ from raftlog.consensus.entries import TRANSACTION, client_payload
 from raftlog.runtime.ports import APPLIED
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.port import Mode
-from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.state_machine.transactions.certify import decode_apply_result
 from raftlog.state_machine.transactions.step_builder import OLD_ROW_BYTES, StepBuilder
-from raftlog.state_machine.transactions.write_set import DELETE, FORMAT, INSERT, UPDATE, WriteSet, encode_write_set
+from raftlog.state_machine.transactions.write_set import (
+    DELETE,
+    FORMAT,
+    INSERT,
+    UPDATE,
+    Origin,
+    WriteSet,
+    encode_write_set,
+)
 from tests.backends import postgresql
 from tests.state_machine.conftest import default_database
-from tests.state_machine.log import SESSION, apply_all, opened, value_or_failure
-from tests.state_machine.warehouse import commands
+from tests.state_machine.log import SESSION, apply_all, opened
 from tests.waiting import wait_until
 
 PARENT, CHILD = range(2)
+ORIGIN = Origin(0, "", {}, [], [], msgspec.msgpack.encode([]))
 TEXTS = ["plain", "", None, "it's", 'a "b", (c)', "back\\slash\\", "%s $1 {x}", "NULL", "é\n☃"]
 
 
@@ -32,13 +41,13 @@ class Node:
         self.machine, self.other, self.sequence = machine, other, 0
         apply_all(machine, opened().payloads)
         with connection.local_transaction.internal():
-            self.tables = dict(enumerate(map(connection.local_transaction.schema.table, ["parent", "child"])))
+            self.tables = dict(enumerate(map(connection.local_transaction.applier.schema.table, ["parent", "child"])))
 
     def entry(self, *changes, base):
         builder = StepBuilder(self.tables)
         builder.add_all(changes)
         self.sequence += 1
-        body = encode_write_set(WriteSet(FORMAT, base, 0, builder.tables, builder.steps, [], []))
+        body = encode_write_set(WriteSet(FORMAT, base, 0, builder.tables, builder.steps, [], [], origin=ORIGIN))
         return client_payload(TRANSACTION, SESSION, self.sequence, self.sequence, body)
 
     def batch(self, *entries):
@@ -133,24 +142,8 @@ def test_results_and_rows_do_not_depend_on_the_mode():
             found.append((outcomes, postgresql.contents(node.other)))
     assert found[0] == found[1] == found[2]
     reasons = " ".join(decode_apply_result(outcome.result).reason for outcome in outcomes)
-    assert all(text in reasons for text in ("no longer exists", "differs from", "which is not in", "duplicate key"))
+    assert all(text in reasons for text in ("no longer exists", "differs from", "duplicate key"))
     assert sum(outcome.status == APPLIED for outcome in outcomes) > 10
-
-
-def test_a_later_entry_of_the_batch_does_not_repair_a_foreign_key():
-    with started() as node:
-        batch = node.batch([(INSERT, CHILD, ("1", "1", None))], [(INSERT, PARENT, ("1", None, None))])
-        results = [decode_apply_result(outcome.result).kind for outcome in apply_all(node.machine, batch)]
-        assert results == [ApplyStatus.CONFLICT, ApplyStatus.APPLIED]
-
-
-def test_a_command_has_the_settings_of_the_connection_after_a_batch_of_rows():
-    names = ("session_replication_role", "enable_seqscan", "search_path", "extra_float_digits")
-    with started(options="-c extra_float_digits=2") as node:
-        node.apply(order(1))
-        sql = "SELECT " + ", ".join(f"current_setting('{name}')" for name in names)
-        (outcome,) = apply_all(node.machine, [opened().add(commands.run_sql, sequence=2, sql=sql)])
-        assert value_or_failure(outcome) == ["origin", "on", '"$user", public', "2"]
 
 
 def test_a_batch_that_is_the_victim_of_a_deadlock_is_applied_again(monkeypatch, caplog):

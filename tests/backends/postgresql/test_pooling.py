@@ -119,8 +119,6 @@ def test_behind_a_pooler_nothing_is_left_in_the_session_and_no_read_writes_on_it
         pooled.run("INSERT INTO made VALUES (1)")
     pooled.run("CREATE FUNCTION run(sql text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE sql; END'")
     pooled.run("SELECT run('SELECT 1')")
-    with pytest.raises(NotReplicable, match="channel 'work'"):
-        pooled.run("SELECT run('NOTIFY work')")
     database.assert_equal()
     with connect(pooled.connection.settings_dict) as other_program:
         assert other_program.execute("SHOW client_min_messages").fetchall() == [("notice",)]

@@ -1,15 +1,9 @@
 """Every sequence is one sequence: two hosts give the values that two sessions of one PostgreSQL server give."""
 
-import threading
-from contextlib import closing
-
 import psycopg
 import pytest
-from django.db import DatabaseError, connections, models, transaction
+from django.db import DatabaseError, models, transaction
 
-from raftlog.client.exceptions import NotReplicable
-from raftlog.consensus.entries import COMMAND
-from raftlog.state_machine.transactions.write_set import Reserve, decode_write_set
 from tests.backends.postgresql import Cluster, connect, settings
 
 TABLES = """
@@ -46,10 +40,6 @@ def cluster(django_db_blocker):
 
 def create(host):
     return Item.objects.using(host.name).create().pk
-
-
-def reservations(cluster):
-    return sum(isinstance(decode_write_set(body).steps[0], Reserve) for body in cluster.entries)
 
 
 # The hosts take turns. The statements of a list run on one host, and those of a tuple in one of its transactions.
@@ -174,24 +164,29 @@ def test_hosts_give_the_values_of_one_server(cluster, name):
     cluster.assert_equal()
 
 
-def test_the_keys_of_the_orm_need_no_query_and_rarely_an_entry(cluster, monkeypatch):
-    host = cluster.hosts[0]
-    create(host)
-    host.connection.close()
-    monkeypatch.setattr(host.interceptor.connection, "wait", None)
-    assert [host.connection.automatic_keys("item", 1) for _ in range(3000)] == [[key] for key in range(2, 3002)]
-    assert reservations(cluster) < 15
-
-
-def test_a_new_leader_continues_after_the_mark_and_keeps_a_reset(cluster):
+def test_a_new_primary_continues_after_all_used_values_and_keeps_a_reset(cluster):
     one, other = cluster.hosts
-    before = [create(one) for _ in range(3)]
-    cluster.elect()
-    assert before[-1] < create(other) < 10
+    assert [create(one) for _ in range(3)] == [1, 2, 3]
+    cluster.elect(other)
+    assert create(one) == 4
     one.run("SELECT nextval('s') FROM generate_series(1, 50)")
     one.run("SELECT setval('s', 4)")
-    cluster.elect()
+    cluster.elect(one)
     assert other.run(NEXT) == [(5,)]
+
+
+def test_an_entry_with_an_older_position_does_not_move_a_sequence_back(cluster, monkeypatch):
+    one, other = cluster.hosts
+
+    def overtaken(*entry):
+        assert create(other) == 2
+        return commit(*entry)
+
+    commit = one.commit
+    monkeypatch.setattr(one, "commit", overtaken)
+    assert create(one) == 1
+    cluster.elect(other)
+    assert create(other) == 3
 
 
 def test_the_sequences_of_every_host_rest_beyond_all_used_values(cluster):
@@ -202,67 +197,10 @@ def test_the_sequences_of_every_host_rest_beyond_all_used_values(cluster):
         assert host.replica.connection.execute("SELECT nextval('item_id_seq')").fetchone() > last[-1]
 
 
-@pytest.mark.parametrize("how", ["INSERT", "COPY"])
-def test_a_statement_that_another_host_overtakes_runs_again_without_a_gap(cluster, monkeypatch, how):
+def test_a_server_side_cursor_may_use_a_sequence(cluster):
     one, other = cluster.hosts
-    create(one)
-    draw_keys, overtaking = one.draw_keys, []
-
-    def overtaken(draw):
-        if draw.move.to is not None and not overtaking:
-            overtaking.append(other.connection.automatic_keys("item", 1))
-        return draw_keys(draw)
-
-    monkeypatch.setattr(one, "draw_keys", overtaken)
-    if how == "INSERT":
-        one.run("INSERT INTO item (n) VALUES (7), (8)")
-    else:
-        with one.connection.cursor() as cursor, cursor.copy("COPY item (n) FROM STDIN") as copy:
-            copy.write_row([7])
-            copy.write_row([8])
-    assert overtaking == [[2]]
-    assert one.run("SELECT * FROM item ORDER BY 1") == [(1, None), (3, 7), (4, 8)]
-    assert create(other) == 5
-    cluster.assert_equal()
-
-
-def test_a_statement_that_waits_for_a_lock_does_not_keep_its_holder_from_the_sequence(cluster):
-    host, found = cluster.hosts[0], []
-    host.run("SELECT nextval('s') FROM generate_series(1, 100)")
-    host.run(NEXT)  # now enough is reserved, so the threads apply no entries
-    host.run(
-        "CREATE FUNCTION slowly() RETURNS bigint LANGUAGE plpgsql AS $$ DECLARE first bigint := nextval('s'); "
-        "BEGIN PERFORM FROM audit; RETURN first; END $$"
-    )
-    host.run(NEXT)
-    host.run("SELECT slowly()")
-
-    def wait():
-        with closing(connections[host.name]) as connection, connection.cursor() as cursor:
-            found.append(cursor.execute("SELECT slowly()").fetchone())
-
-    with connect(host.connection.settings_dict) as raw, raw.transaction():
-        raw.execute("LOCK audit")
-        (waiter := threading.Thread(target=wait)).start()
-        while not raw.execute("SELECT FROM pg_locks WHERE relation = 'audit'::regclass AND NOT granted").rowcount:
-            assert waiter.is_alive()
-        assert host.run(NEXT) == [(104,)]
-    waiter.join()
-    assert found == [(105,)]
-
-
-def test_a_command_takes_values_beyond_those_that_are_reserved(cluster):
-    host = cluster.hosts[0]
-    assert [create(host) for _ in range(2)] == [1, 2]
-    host.replica.connection.execute("SELECT setval('item_id_seq', 999), setval('s', 999)")  # they must not count
-    with host.connection.applying(), transaction.atomic(host.name):
-        found = [create(host), host.run(ADD), host.run("SELECT lastval()"), create(host), host.run(NEXT)]
-    assert found == [7, [(8,)], [(8,)], 9, [(1,)]]
-    cluster.ranges.appended([bytes([COMMAND])], len(cluster.entries) + 1)
-    assert (create(host), host.run(NEXT)) == (10, [(2,)])
-
-
-def test_a_server_side_cursor_that_uses_a_sequence_is_refused(cluster):
-    host = cluster.hosts[0]
-    with transaction.atomic(host.name), host.connection.chunked_cursor() as cursor, pytest.raises(NotReplicable):
+    with transaction.atomic(other.name), other.connection.chunked_cursor() as cursor:
         cursor.execute(NEXT)
+        assert cursor.fetchall() == [(1,)]
+    cluster.elect(other)
+    assert one.run(NEXT) == [(2,)]

@@ -10,8 +10,7 @@ from django.db import DatabaseError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.backends.postgresql.upkeep import without_full
-from raftlog.client.exceptions import NotReplicable, TransactionConflict
-from tests.backends.postgresql import SCHEMA, Cluster, Database, connect
+from tests.backends.postgresql import SCHEMA, Cluster, Database
 
 
 @pytest.fixture
@@ -153,18 +152,18 @@ def test_set_config_takes_casts_and_other_words_for_its_flag(hosts):
     assert one.run(look) == [("", "", "c", "d")]
 
 
-def test_a_lasting_setting_that_would_be_lost_is_refused_before_it_runs(hosts):
-    one = hosts[0]
-    for sql in (
+@pytest.mark.parametrize(
+    "sql",
+    [
         "INSERT INTO plain (a) VALUES (set_config('x.who', 'ann', false))",
-        "SELECT set_config('x.who', word, false) FROM worded FOR UPDATE",
-        "SELECT set_config('x.' || 'who', 'ann', false)",
         "SELECT set_config('x.who', 'ann', 1 = 2)",
         "SELECT set_config('x.who', 'ann', false), set_config('x.who', 'bob', true)",
-    ):
-        with pytest.raises(NotReplicable, match="a separate statement"), transaction.atomic(one.alias):
-            one.run(sql)
-    assert one.run("SELECT count(*), current_setting('x.who', true) FROM plain") == [(0, None)]
+    ],
+)
+def test_a_lasting_setting_reaches_the_local_session_however_it_was_made(hosts, sql):
+    with transaction.atomic(hosts[1].alias):
+        hosts[1].run(sql)
+    assert hosts[1].run("SHOW x.who") == [("ann",)]
 
 
 def test_settings_of_one_transaction_are_not_sent_again_after_its_commit(hosts):
@@ -174,26 +173,6 @@ def test_settings_of_one_transaction_are_not_sent_again_after_its_commit(hosts):
     with transaction.atomic(one.alias):
         one.run(f"SET CONSTRAINTS {name} IMMEDIATE; ALTER TABLE child DROP CONSTRAINT {name}")
     assert one.run(f"SELECT 1 FROM pg_constraint WHERE conname = '{name}'") == []
-
-
-def test_a_connection_that_the_state_machine_has_ended_raises_a_conflict(hosts):
-    """The next statement raises it, even if that is raftlog's own BEGIN."""
-    host = hosts[0]
-    with connect(host.connection.settings_dict) as admin:
-        admin.execute("SELECT pg_terminate_backend(%s)", (host.interceptor.connection.info.backend_pid,))
-    with pytest.raises(TransactionConflict), transaction.atomic(host.alias):
-        host.run("SELECT 1")
-    assert host.run("SELECT 1") == [(1,)]
-
-
-def test_raw_sql_and_reserved_blocks_never_give_the_same_key(hosts):
-    used = [*hosts[0].connection.automatic_keys("parent", 1)]
-    for host in hosts:
-        host.catch_up()
-        sql = "INSERT INTO parent (name) VALUES (%s), (%s) RETURNING id"
-        used += [key for (key,) in host.run(sql, host.name, host.name * 2)]
-        used += host.connection.automatic_keys("parent", 2)
-    assert len(set(used)) == len(used)
 
 
 def test_each_kind_of_trigger_fires_as_it_does_without_raftlog(database):
@@ -245,3 +224,26 @@ def test_other_hosts_vacuum_without_full(database, sql, elsewhere):
     before = database.run("SELECT pg_relation_filenode('worded')")
     database.run(elsewhere)
     assert database.run("SELECT pg_relation_filenode('worded')") == before
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "ALTER TABLE worded ADD CHECK (word = current_setting('app.tenant', true))",
+        "ALTER TABLE worded ADD CHECK (word = tenant())",
+        "CREATE INDEX ON worded (n) WHERE word = tenant()",
+    ],
+)
+def test_a_constraint_or_index_that_needs_a_setting_of_the_session_is_refused(hosts, sql):
+    """Otherwise the other hosts could not apply the next row."""
+    one, other = hosts
+    one.run("SET app.tenant = 'a'")
+    one.run("CREATE FUNCTION tenant() RETURNS text IMMUTABLE AS $$SELECT current_setting('app.tenant')$$ LANGUAGE sql")
+    with pytest.raises(DatabaseError, match="needs a setting of the session"):
+        one.run(sql)
+    one.run("ALTER TABLE worded ALTER word SET DEFAULT tenant()")
+    one.run("CREATE POLICY own ON worded USING (word = tenant())")
+    one.run("CREATE VIEW own AS SELECT tenant(); DROP VIEW own")
+    one.run("INSERT INTO worded (n) VALUES (1)")
+    other.catch_up()
+    assert other.run("TABLE worded") == [("a", 1)]

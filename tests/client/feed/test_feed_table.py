@@ -154,6 +154,8 @@ def test_a_reader_gets_one_reset_after_a_snapshot_was_installed(any_node, tmp_pa
     any_node.call(lambda: snapshots.install_into(machine, tmp_path / "snapshot"))
     assert list(live) == [FeedReset(header.index)]
     assert changes_after(saved) == [FeedReset(header.index)]
+    if connection.vendor == "postgresql":  # the snapshot has closed the gate
+        any_node.become_primary(any_node.epoch)
     article = Article.objects.create(title="cider")
     assert [row.pk for change in changes_after(header.index) for row in change.rows] == [article.pk]
     assert [row.pk for change in live for row in change.rows] == [article.pk]

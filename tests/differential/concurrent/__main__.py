@@ -35,7 +35,7 @@ def main() -> int:
     first, _, last = options.seeds.partition("-")
     seeds = range(int(first), int(last or first) + 1)
     replay = f"{COMMAND} --engine {options.engine}" + (f" --without {options.without}" if options.without else "")
-    failures, began = 0, time.monotonic()
+    failures, documented, began = 0, [], time.monotonic()
     is_sqlite = options.engine == "sqlite3"
     switch = SWITCHES[options.without] if options.without else nullcontext
     with opened() if is_sqlite else postgresql.opened() as engine, switch():
@@ -49,12 +49,16 @@ def main() -> int:
             except Hang as hang:
                 print(f"=== {replay} --seeds {seed} ===\n{hang}", flush=True)
                 return 1
-            if found is not None:
+            if found is not None and found.kind == postgresql.DOCUMENTED:
+                documented.append(seed)
+            elif found is not None:
                 failures += 1
                 print(f"=== {replay} --seeds {seed} ===\n{found}\n", flush=True)
                 if options.without:
                     break
     print(f"{seed - seeds[0] + 1} seeds in {time.monotonic() - began:.0f} s, {failures} with a difference")
+    if documented:
+        print(f"These other seeds ended at a difference that docs/compatibility.md lists: {documented}")
     return failures > 0
 
 

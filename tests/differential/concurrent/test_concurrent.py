@@ -99,7 +99,8 @@ def test_three_postgresql_hosts_behave_as_one_database():
             assert found is None, str(found)
         for seed in seeds(10):
             found = engine.compare(engine.program(seed))
-            assert found is None, f"python -m tests.differential.concurrent --engine postgresql --seeds {seed}\n{found}"
+            command = f"python -m tests.differential.concurrent --engine postgresql --seeds {seed}"
+            assert found is None or found.kind == postgresql.DOCUMENTED, f"{command}\n{found}"
 
 
 def test_a_difference_is_told_as_a_story(engine):

@@ -17,10 +17,10 @@ caught = []  # the texts of warnings
 
 
 class Application:
-    """Starts this module beside a node, and kills it at the end of the `with` block."""
+    """Starts this module, or a similar one, beside a node, and kills it at the end of the `with` block."""
 
-    def __init__(self, node):
-        command = [sys.executable, "-m", __name__]
+    def __init__(self, node, module=__name__):
+        command = [sys.executable, "-m", module]
         self.process = subprocess.Popen(
             command, env=node.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )

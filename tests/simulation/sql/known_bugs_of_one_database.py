@@ -55,8 +55,8 @@ def _keys_not_certified() -> list[Patch]:
 
 @mutation("sequence-counts-down", "the leader hands out unique keys in the wrong order", workload="sql")
 def _sequence_counts_down() -> list[Patch]:
-    def receive_request(self: Any, request: Any, now: float) -> Any:
-        if (response := original(self, request, now)) is None:
+    def receive_request(self: Any, request: Any) -> Any:
+        if (response := original(self, request)) is None:
             return None
         first = 10_000 * response.term - next(drawn.setdefault(self, itertools.count()))
         return replace(response, keys=response.keys._replace(first=first))

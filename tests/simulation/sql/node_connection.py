@@ -11,7 +11,6 @@ from raftlog.client.session import NO_ANSWER
 from raftlog.consensus.entries import KEY
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.lock_messages import LEASE, LockReply, LockRequest
 from raftlog.runtime.ports import (
     NOT_PROPOSED,
     REFUSED,
@@ -137,10 +136,6 @@ class NodeConnection:
         if claim.granted_at and answer.status is not ClaimStatus.HELD and claim.key == self._claimed:
             self.loss = answer.status.name
         return answer
-
-    def request_locks(self, request: LockRequest) -> LockReply:
-        reply: LockReply = self._ask(lambda state, _, done: state.request_locks(request, done), LEASE, waits=False)
-        return reply
 
     def release_write_lock(self, key: bytes) -> None:
         self._forget_claim(key)

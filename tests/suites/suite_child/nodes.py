@@ -39,10 +39,6 @@ class CountingLog(NodeLog):
         self._copies.rows += write_set.row_count
         return super().commit(write_set, body, applier, lock)
 
-    def reserve(self, reserve):
-        self._copies.entries += 1
-        return super().reserve(reserve)
-
 
 class Copies:
     """The databases of three nodes. The thread of the tests changes all fields, since it alone writes and compares."""

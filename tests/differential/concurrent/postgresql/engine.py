@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import json
 import os
-import re
+import secrets
 import select
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -28,10 +28,16 @@ from tests.differential.steps import Step
 from tests.processes.test_orm_postgresql import cluster_of, make_anew, node_databases
 
 WAITS: Final = "waits"
+# The kind of a difference that docs/compatibility.md lists. tests/backends/postgresql/test_primary.py has one of each.
+DOCUMENTED: Final = "documented"
+CANNOT_PREPARE: Final = "NotReplicable 0A000"
 TIMED_OUT: Final = "OperationalError 55P03"
-DEADLOCK: Final = "OperationalError 40P01"
-_NEIGHBOURS: Final = {1: 3, 3: 1}  # clients on the same host
-_SHARES_A_ROW: Final = re.compile("FOR (KEY )?SHARE|INTO part")
+# A client has one name on both of its sessions. A prepared transaction belongs to no client, and ends by itself.
+_WAITING: Final = """
+SELECT waiter.application_name FROM pg_stat_activity waiter, pg_stat_activity holder
+WHERE waiter.application_name = ANY(%(names)s) AND holder.application_name = ANY(%(names)s)
+    AND holder.application_name <> waiter.application_name AND waiter.wait_event_type = 'Lock'
+    AND holder.pid = ANY(pg_blocking_pids(waiter.pid))"""
 _PATIENT: Final = "SET lock_timeout = 0; SET deadlock_timeout = '1h'"
 _DETECTING: Final = "SET lock_timeout = 0; SET deadlock_timeout = 5"
 _IMPATIENT: Final = "SET lock_timeout = 150; SET deadlock_timeout = 5"
@@ -42,12 +48,12 @@ class Client:
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         command = [sys.executable, "-m", f"{__package__}.client"]
+        self.name = f"client-{secrets.token_hex(8)}"
+        environment = {**environment, "PGAPPNAME": self.name}
         self._process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        self.name = f"(process {self._process.pid})"  # in the leader's status
-        self.pid = 0  # of its connection's server process
 
-    def send(self, sql: str, limits: str = "", *, catches_up: bool = False) -> None:
-        self._process.stdin.write(json.dumps([sql, limits, catches_up]).encode() + b"\n")
+    def send(self, sql: str, limits: str = "") -> None:
+        self._process.stdin.write(json.dumps([sql, limits]).encode() + b"\n")
         self._process.stdin.flush()
 
     def poll(self, seconds: float) -> str | None:
@@ -67,21 +73,24 @@ class Client:
 
 
 class Side:
-    """The clients of one database or cluster. `waiting` returns the server processes that wait for another client."""
+    """The clients of one database or cluster. `admin` is connected to the server that runs their transactions."""
 
-    def __init__(self, clients: list[Client], waiting: Callable[[], set[int]]) -> None:
+    def __init__(self, clients: list[Client], admin: Any) -> None:
         self.clients = clients
-        self._waiting = waiting
+        self._admin = admin
         for client in clients:
-            client.pid = int(client.run("SELECT pg_backend_pid()").strip("[(,)]"))
+            client.run("SELECT 1")
+
+    def _waits(self, client: Client) -> bool:
+        return (client.name,) in self._admin.execute(_WAITING, {"names": [each.name for each in self.clients]})
 
     def outcome(self, number: int, *, may_wait: bool) -> str:
         client, deadline = self.clients[number], time.monotonic() + LONGEST
         while (answer := client.poll(5 * POLL)) is None:
-            if may_wait and client.pid in self._waiting():
+            if may_wait and self._waits(client):
                 return WAITS
             if time.monotonic() > deadline:
-                return WAITS if client.pid in self._waiting() else "hangs"
+                return WAITS if self._waits(client) else "hangs"
         return answer
 
 
@@ -91,13 +100,11 @@ class Run:
     def __init__(self, stock: Side, raftlog: Side) -> None:
         self._stock, self._raftlog = stock, raftlog
         self.lines: list[str] = []
-        self.differs = False
+        self.differs = self.is_documented = False
         self._depths = [0] * len(CLIENTS)  # of each client's transaction and savepoints
+        self._begins: dict[int, str] = dict.fromkeys(range(len(CLIENTS)), "")  # each client's last BEGIN
         self._failed: set[int] = set()  # clients whose innermost block is aborted
         self._waiter: tuple[int, str] | None = None  # a client and its statement
-        # Clients that have released a savepoint inside another. Whoever waits for its rows then waits for their whole
-        # transaction in PostgreSQL, even if the outer one is rolled back. So nobody waits for long meanwhile.
-        self._merged: set[int] = set()
 
     def take(self, step: Step) -> None:
         """Run a step unless it does not fit."""
@@ -109,62 +116,42 @@ class Run:
                 self._end_block(number, commits=step.kind == "commit" and number not in self._failed)
         elif step.kind == "begin":
             self._depths[number] += 1
-            self._send(number, f"SAVEPOINT s{depth + 1}" if depth else "BEGIN", is_plain=True)
-        elif self._may_pass_the_waiter(step) or self._may_come_before_the_waiter(step):
-            return
-        elif depth or not step.text.startswith("LOCK"):
-            self._send(number, step.text, catches_up=step.kind == "fresh")
-            if depth > 1 and "hold_account" in step.text:  # its block with EXCEPTION is such a savepoint
-                self._merged.add(number)
+            if not depth:
+                self._begins[number] = step.text
+            self._send(number, f"SAVEPOINT s{depth + 1}" if depth else step.text, is_plain=True)
+        elif depth or step.kind != "inside":
+            self._send(number, step.text)
 
     def _end_block(self, number: int, *, commits: bool) -> None:
         depth = self._depths[number]
-        commits = commits and not (depth > 2 and self._waiter)
         self._depths[number] -= 1
         self._failed.discard(number)
-        if depth <= 2:
-            self._merged.discard(number)
-        elif commits:
-            self._merged.add(number)
         if depth == 1:
             self._send(number, "COMMIT" if commits else "ROLLBACK", is_plain=not commits)
         else:
             undo = "" if commits else f"ROLLBACK TO s{depth}; "
             self._send(number, f"{undo}RELEASE s{depth}", is_plain=True)
 
-    def _may_come_before_the_waiter(self, step: Step) -> bool:
-        """A statement that waits on its own host has no rows on the others yet, as if it had been sent later."""
-        if not self._waiter or "LIMIT 2 FOR" not in self._waiter[1] or step.host in _NEIGHBOURS:
-            return False
-        return self._waiter[0] in _NEIGHBOURS and bool(self._depths[_NEIGHBOURS[self._waiter[0]]])
-
-    def _may_pass_the_waiter(self, step: Step) -> bool:
-        """Before version 17, a request that does not wait fails behind a waiter, even if it comes from the holder."""
-        if self._waiter and "pg_try_advisory" in step.text:
-            key, own = step.text[step.text.index("(") :], f"{CLIENTS[step.host]}: SELECT pg_"
-            return self._waiter[1].endswith(key) and any(
-                line.startswith(own) and line.endswith(key) for line in self.lines
-            )
-        return bool(self._waiter) and step.text.startswith("LOCK") and step.text.endswith("NOWAIT")
-
-    def _send(self, number: int, sql: str, *, is_plain: bool = False, catches_up: bool = False) -> None:
-        waiter, may_wait = self._waiter, not (self._waiter or self._merged)
+    def _send(self, number: int, sql: str, *, is_plain: bool = False) -> None:
+        waiter, may_wait = self._waiter, not self._waiter
         limits = "" if is_plain else _PATIENT if may_wait else _IMPATIENT
         self._stock.clients[number].send(sql, limits)
         expected = self._stock.outcome(number, may_wait=may_wait)
         if limits == _IMPATIENT and expected != TIMED_OUT:  # a slow machine must not cause a timeout
             limits = _DETECTING
-        self._raftlog.clients[number].send(sql, limits, catches_up=catches_up)
+        self._raftlog.clients[number].send(sql, limits)
         self.lines.append(f"{CLIENTS[number]}: {sql}")
         self._compare(number, sql, expected)
-        if waiter and not self.differs:
+        if self.differs:
+            self.is_documented = self.lines[-1].endswith(CANNOT_PREPARE) and "SERIALIZABLE" in self._begins[number]
+        elif waiter:
             self._waiter = None
             self._compare(*waiter, self._stock.outcome(waiter[0], may_wait=True))
+            has_rolled_back = sql.startswith("ROLLBACK TO") or (number in self._failed and self._depths[number] > 1)
+            self.is_documented = self.differs and has_rolled_back and self.lines[-1].endswith(WAITS)
 
     def _compare(self, number: int, sql: str, expected: str) -> None:
         found = self._raftlog.outcome(number, may_wait=expected == WAITS)
-        if (expected, found) == (TIMED_OUT, DEADLOCK) and any(map(_SHARES_A_ROW.search, self.lines)):
-            found = expected  # PostgreSQL waits for the holders of a row one by one, and may not have come to the cycle
         if found != expected:
             self.differs = True
             self.lines += [f"    stock:   {CLIENTS[number]} {expected}", f"    raftlog: {CLIENTS[number]} {found}"]
@@ -207,20 +194,10 @@ class Engine:
         }
         environments = [[stock] * len(CLIENTS), [self._cluster[host].environment for host in "abcb"]]
         clients = [[self._clients.enter_context(closing(Client(each))) for each in side] for side in environments]
-        self._sides = [Side(clients[0], self._waiting_locally), Side(clients[1], self._waiting)]
+        self._sides = [Side(each, self._admin) for each in clients]
         for side in self._sides:
             if side.clients[0].run("SELECT to_regclass('account') IS NULL") == "[(True,)]":
                 assert side.clients[0].run(programs.SCHEMA) == "0"
-
-    def _waiting_locally(self) -> set[int]:
-        pids = [client.pid for side in self._sides for client in side.clients]
-        sql = "SELECT pid FROM unnest(%s::int[]) AS pid WHERE pg_blocking_pids(pid) && %s::int[]"
-        return {pid for (pid,) in self._admin.execute(sql, (pids, pids))}
-
-    def _waiting(self) -> set[int]:
-        waiting = self._cluster[self._cluster.wait_for_leader(timeout=60)].status()["lock_table"]["waiting"]
-        owners = " ".join(each["owner"] for each in waiting)
-        return self._waiting_locally() | {client.pid for client in self._sides[1].clients if client.name in owners}
 
     def compare(self, steps: Sequence[Step]) -> Story | None:
         if not self._sides:
@@ -228,6 +205,8 @@ class Engine:
         run = Run(*self._sides)
         for side in self._sides:
             assert "Error" not in side.clients[0].run(programs.ROWS)
+            if any("shape" in step.text for step in steps):
+                assert "Error" not in side.clients[0].run(programs.SHAPE)
         for step in steps:
             run.take(step)
         run.finish()
@@ -235,7 +214,7 @@ class Engine:
             return None
         self._clients.close()
         self._sides = []
-        return Story(tuple(steps), "records", "\n".join(run.lines))
+        return Story(tuple(steps), DOCUMENTED if run.is_documented else "records", "\n".join(run.lines))
 
     def close(self) -> None:
         self._clients.close()

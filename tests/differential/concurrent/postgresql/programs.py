@@ -1,10 +1,7 @@
 """The tables, and a program for each seed.
 
-A step of kind "fresh" lets its host catch up first, which is the one permitted difference: a statement inside a
-transaction may not yet see the rows that others have added. A "code" step must give the right result without that.
-
-No program reuses the key of a deleted row. A statement that has waited runs again, so it would find the new row. For
-the same reason, FOR KEY SHARE reads only the key: after a wait, PostgreSQL returns outdated values of the rest.
+A step of kind "inside" runs only in a transaction. Outside one, a query reads its host's copy, and so does not wait for
+another client's schema change. That is the one permitted difference.
 """
 
 from __future__ import annotations
@@ -40,19 +37,24 @@ CREATE FUNCTION number() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
     RETURN NEW;
 END $$;
 CREATE TRIGGER number BEFORE INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION number();
+CREATE TABLE shape (id integer PRIMARY KEY, n integer);
 CREATE TABLE ticket (id integer PRIMARY KEY, state integer CHECK (state < 4), place integer UNIQUE);
 CREATE FUNCTION one_step() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
     IF abs(NEW.state - OLD.state) > 1 THEN RAISE 'no such transition'; END IF;
     RETURN NEW;
 END $$;
 CREATE TRIGGER one_step BEFORE UPDATE ON ticket FOR EACH ROW EXECUTE FUNCTION one_step()"""
-TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger", "ticket")
+TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger", "ticket", "shape")
 ROWS: Final = "".join(f"DELETE FROM {table}; " for table in TABLES) + (
     "INSERT INTO account VALUES (1, 0), (2, 0), (3, 0); INSERT INTO parent VALUES (1, 0), (2, 0); "
     "INSERT INTO tag VALUES (1, 'a'); INSERT INTO job SELECT generate_series(1, 9); "
     "INSERT INTO ticket VALUES (1, 0, 1), (2, 0, 2), (3, 0, 3)"
 )
+SHAPE: Final = (
+    "DROP TABLE shape; CREATE TABLE shape (id integer PRIMARY KEY, n integer); INSERT INTO shape VALUES (1, 0), (2, 0)"
+)
 
+_LEVELS: Final = ("", " ISOLATION LEVEL REPEATABLE READ", " ISOLATION LEVEL SERIALIZABLE")
 _MODES: Final = ("UPDATE", "UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
 _WAITS: Final = ("", "", " NOWAIT", " SKIP LOCKED")
 # Topic -> (kind, statement). {new} is a number that no other step has.
@@ -61,17 +63,19 @@ _STATEMENTS: Final = {
         ("code", "UPDATE account SET n = n + {new} WHERE id = {key} RETURNING n"),
         ("code", "UPDATE account SET n = n + 1 WHERE id = {key}"),
         ("code", "UPDATE account SET n = n WHERE id = {key}"),
-        ("fresh", "UPDATE account SET n = {new} WHERE id = {key} AND n = 0"),
-        ("code", "SELECT {n} FROM account WHERE id = {key} FOR {mode}{wait}"),
-        ("code", "SELECT id, {n} FROM account ORDER BY id LIMIT 2 FOR {mode}{wait}"),
-        ("code", "SELECT {n} FROM accounts WHERE id = {key} FOR {mode}{wait}"),
-        ("code", "SELECT sum({n}) FROM (SELECT {n} FROM account WHERE id = {key} FOR {mode}{wait}) AS locked"),
-        ("code", "SELECT a.{n} FROM account a JOIN account b ON b.id = 3 WHERE a.id = {key} FOR {mode} OF a{wait}"),
+        ("code", "UPDATE account SET n = {new} WHERE id = {key} AND n = 0"),
+        ("code", "SELECT n FROM account WHERE id = {key} FOR {mode}{wait}"),
+        ("code", "SELECT id, n FROM account ORDER BY id LIMIT 2 FOR {mode}{wait}"),
+        ("code", "SELECT n FROM accounts WHERE id = {key} FOR {mode}{wait}"),
+        ("code", "SELECT sum(n) FROM (SELECT n FROM account WHERE id = {key} FOR {mode}{wait}) AS locked"),
+        ("code", "SELECT a.n FROM account a JOIN account b ON b.id = 3 WHERE a.id = {key} FOR {mode} OF a{wait}"),
+        ("code", "DELETE FROM account WHERE id = {key}"),
+        ("code", "INSERT INTO account VALUES ({key}, {new})"),
         ("code", "SELECT hold_account({key})"),
-        ("fresh", "SELECT * FROM account ORDER BY id"),
+        ("code", "SELECT * FROM account ORDER BY id"),
     ],
     "unique values": [
-        ("fresh", "INSERT INTO tag VALUES ({new}, '{name}')"),
+        ("code", "INSERT INTO tag VALUES ({new}, '{name}')"),
         ("code", "INSERT INTO tag VALUES ({new}, 'new {name}')"),
         ("code", "INSERT INTO tag VALUES (1{key}, NULL)"),
         ("code", "INSERT INTO tag VALUES ({new}, 'new {name}') ON CONFLICT DO NOTHING"),
@@ -83,20 +87,20 @@ _STATEMENTS: Final = {
         ("code", "UPDATE tag SET name = 'renamed {new}' WHERE id = 1"),
         ("code", "INSERT INTO mail VALUES ({new}, '{cased}', {key} = 1)"),
         ("code", "INSERT INTO price VALUES ({new}, {key}.{zeros})"),
-        ("fresh", "SELECT * FROM tag ORDER BY id"),
+        ("code", "SELECT * FROM tag ORDER BY id"),
     ],
     "foreign keys": [
-        ("fresh", "INSERT INTO child VALUES ({new}, {key})"),
-        ("fresh", "INSERT INTO part VALUES ({new}, {key})"),
-        ("fresh", "DELETE FROM parent WHERE id = {key}"),
+        ("code", "INSERT INTO child VALUES ({new}, {key})"),
+        ("code", "INSERT INTO part VALUES ({new}, {key})"),
+        ("code", "DELETE FROM parent WHERE id = {key}"),
         ("code", "UPDATE parent SET n = n + 1 WHERE id = {key}"),
-        ("code", "SELECT {n} FROM parent WHERE id = {key} FOR {mode}{wait}"),
+        ("code", "SELECT n FROM parent WHERE id = {key} FOR {mode}{wait}"),
     ],
     "errors": [
         ("code", "UPDATE ticket SET state = {key} WHERE id = 1"),
         ("code", "UPDATE ticket AS t SET state = state + {key} WHERE t.id = {key} RETURNING state"),
         ("code", "UPDATE ticket SET state = state - 1 WHERE id = {key}"),
-        ("fresh", "UPDATE ticket SET place = 3 WHERE id = {key} AND state = 0"),
+        ("code", "UPDATE ticket SET place = 3 WHERE id = {key} AND state = 0"),
     ],
     "queues": [
         ("code", "SELECT * FROM take_job({new})"),
@@ -109,6 +113,39 @@ _STATEMENTS: Final = {
         ("code", "SELECT pg_advisory_unlock{shared}({advisory})"),
         ("code", "SELECT pg_advisory_unlock_all()"),
         ("code", "INSERT INTO ledger VALUES ({new}) RETURNING number"),
+    ],
+    "WITH, MERGE and COPY": [
+        ("code", "WITH s AS (UPDATE account SET n = n + 1 WHERE id = {key} RETURNING n) SELECT * FROM s"),
+        (
+            "code",
+            "WITH s AS (DELETE FROM account WHERE id = {key} RETURNING n) INSERT INTO tag SELECT {new}, NULL, n FROM s",
+        ),
+        ("code", "WITH s AS (SELECT * FROM account WHERE id = {key} FOR {mode}{wait}) SELECT * FROM s"),
+        (
+            "code",
+            "MERGE INTO account USING (VALUES ({key})) s (id) ON account.id = s.id WHEN MATCHED AND n > 1 THEN DELETE "
+            "WHEN MATCHED THEN UPDATE SET n = n + 1 WHEN NOT MATCHED THEN INSERT VALUES (s.id, 0)",
+        ),
+        (
+            "code",
+            "MERGE INTO tag USING (VALUES ('{name}')) s (name) ON tag.name = s.name "
+            "WHEN MATCHED THEN UPDATE SET n = n + 1 WHEN NOT MATCHED THEN INSERT VALUES ({new}, s.name)",
+        ),
+        ("code", "COPY account FROM STDIN\n{new}\t0\n{key}\t0\n"),
+        ("code", "COPY tag (id, name) FROM STDIN\n{new}\t{name}\n"),
+        ("code", "COPY (SELECT * FROM account ORDER BY id) TO STDOUT"),
+    ],
+    "schema changes": [
+        ("code", "ALTER TABLE shape ADD COLUMN {name} integer DEFAULT {new}"),
+        ("code", "ALTER TABLE shape DROP COLUMN IF EXISTS {name}"),
+        ("code", "ALTER TABLE shape ALTER n TYPE bigint"),
+        ("code", "ALTER TABLE shape ADD CHECK (n < 2)"),
+        ("code", "CREATE INDEX shape_{new} ON shape (n)"),
+        ("code", "TRUNCATE shape"),
+        ("code", "INSERT INTO shape (id, n) VALUES ({new}, {key})"),
+        ("code", "UPDATE shape SET n = n + 1 WHERE id = {key} RETURNING *"),
+        ("code", "SELECT * FROM shape WHERE id = {key} FOR {mode}{wait}"),
+        ("inside", "SELECT * FROM shape ORDER BY id"),
     ],
     "tables": [
         ("code", "LOCK TABLE account IN {table_mode} MODE"),
@@ -124,20 +161,21 @@ def program(seed: int) -> list[Step]:
         each for topic in rng.sample(sorted(_STATEMENTS), rng.choice((1, 1, 2))) for each in _STATEMENTS[topic]
     ]
     clients = rng.sample(range(len(CLIENTS)), rng.choice((2, 3, 3, 4)))
-    steps = [Step("begin", "BEGIN", host=client) for client in clients if rng.random() < 0.8]
+    levels = rng.choice((_LEVELS[:1], _LEVELS[:1], _LEVELS, _LEVELS[2:]))
+    steps = [Step("begin", f"BEGIN{rng.choice(levels)}", host=client) for client in clients if rng.random() < 0.8]
     for _ in range(rng.randint(10, 25)):
         kind, text = rng.choice(statements)
         if rng.random() < 0.3:
             kind, text = rng.choice(
-                [("begin", "BEGIN"), ("begin", "BEGIN"), ("commit", ""), ("commit", ""), ("rollback", "")]
+                [("begin", "BEGIN{level}"), ("begin", "BEGIN{level}"), ("commit", ""), ("commit", ""), ("rollback", "")]
             )
         name, mode = rng.choice("ab"), rng.choice(_MODES)
         text = text.format(
             new=next(numbers),
             key=rng.randint(1, 2),
             mode=mode,
-            n="id" if mode == "KEY SHARE" else "n",
-            wait="" if mode == "KEY SHARE" else rng.choice(_WAITS),  # PostgreSQL sometimes waits regardless
+            wait=rng.choice(_WAITS),
+            level=rng.choice(levels),
             name=name,
             cased=rng.choice((name, name.upper())),
             zeros="0" * rng.randint(1, 2),

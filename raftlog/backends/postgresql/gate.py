@@ -1,0 +1,206 @@
+"""The primary's side of a transaction: the gate that admits it, and the ways to end it (rules: primary, commit).
+
+The *gate* is an empty table that exists only on the primary's server, and is named after the epoch. A transaction locks
+it without taking a snapshot, and keeps that lock while it is prepared. Dropping the table therefore waits for all
+transactions, and admits no more.
+
+A transaction inserts a *marker* row before its entry is proposed, and the apply metadata of that entry deletes it. A
+visible marker shows that the server has committed rows that the applied index does not cover yet.
+
+A transaction that PostgreSQL cannot prepare waits in the server until the node releases it. If its session is lost, its
+locks end although its entry may still commit, so nothing else may commit until a new epoch has begun.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import psycopg
+from psycopg import errors
+from psycopg.sql import quote
+
+from raftlog.runtime import clock
+
+BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transaction for now
+CUT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
+UNPREPARED: Final = "-unprepared"  # ends the gid of such a transaction
+_NEVER_VISIBLE: Final = 2**62  # an xid
+LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advisory locks
+_UNPREPARED_LOCK: Final = LOCK_CLASS << 32
+# The project's role may lack privileges, and its settings must not affect raftlog's own statements.
+OPTIONS: Final = (
+    "LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = 0 SET jit = off "
+    "SET client_min_messages = error"
+)
+
+OBJECTS: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog.markers (gid text PRIMARY KEY)",
+    # Sequences serve as variables that ignore snapshots and rollbacks. They hold the xid of the last unprepared
+    # transaction, the hash of the one that may commit now, and the xid of the last change to the schema.
+    "CREATE SEQUENCE IF NOT EXISTS raftlog.unprepared MINVALUE 0",
+    f"CREATE SEQUENCE IF NOT EXISTS raftlog.released MINVALUE {-(2**63)}",
+    "CREATE SEQUENCE IF NOT EXISTS raftlog.schema_xid",
+    # Names the schema that the caller's snapshot shows. NULL: a newer one has been committed, or is about to be.
+    f"""CREATE OR REPLACE FUNCTION raftlog.schema_version() RETURNS bigint STABLE {OPTIONS} AS $$
+DECLARE
+    changed_by bigint := pg_sequence_last_value('raftlog.schema_xid');
+BEGIN
+    RETURN CASE WHEN pg_visible_in_snapshot(changed_by::text::xid8, pg_current_snapshot()) THEN changed_by END;
+END $$""",
+    # Only a superuser or the same role may finish a prepared transaction.
+    f"""CREATE OR REPLACE FUNCTION raftlog.enter(read_index bigint, OUT applied bigint, OUT schema_version bigint,
+    OUT can_prepare boolean) {OPTIONS} AS $$
+BEGIN
+    FOR attempt IN 1..200 LOOP
+        SELECT applied_index INTO applied FROM raftlog_appliedindex;
+        IF applied >= read_index AND NOT raftlog.is_unprepared_lost() THEN
+            schema_version := raftlog.schema_version();
+            can_prepare := current_setting('max_prepared_transactions') <> '0'
+                AND (session_user = current_user OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user));
+            RETURN;
+        END IF;
+        PERFORM pg_sleep(0.001);
+    END LOOP;
+    RAISE EXCEPTION USING ERRCODE = '{BEHIND}',
+        MESSAGE = format('it is behind entry %s, or needs a new epoch', read_index);
+END $$""",
+    f"""CREATE OR REPLACE FUNCTION raftlog.is_unprepared_lost() RETURNS boolean {OPTIONS} AS $$
+DECLARE
+    last bigint := coalesce(pg_sequence_last_value('raftlog.unprepared'), 0);
+BEGIN
+    IF last = 0 THEN
+        RETURN false;
+    END IF;
+    BEGIN
+        RETURN pg_xact_status(last::text::xid8) IS NOT DISTINCT FROM 'aborted';
+    EXCEPTION WHEN invalid_parameter_value THEN  -- a crash has lost the xid
+        RETURN true;
+    END;
+END $$""",
+    f"""CREATE OR REPLACE FUNCTION raftlog.mark(gid text, is_prepared boolean) RETURNS void {OPTIONS} AS $$
+BEGIN
+    IF NOT is_prepared THEN
+        PERFORM pg_advisory_xact_lock({_UNPREPARED_LOCK});
+    END IF;
+    IF raftlog.is_unprepared_lost() THEN
+        RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'another session was lost during its commit';
+    END IF;
+    PERFORM pg_advisory_xact_lock({LOCK_CLASS}, hashtext(gid));
+    INSERT INTO raftlog.markers VALUES (gid);
+    IF NOT is_prepared THEN
+        PERFORM setval('raftlog.unprepared', pg_current_xact_id()::text::bigint);
+    END IF;
+END $$""",
+    f"""CREATE OR REPLACE FUNCTION raftlog.await_release(gid text, seconds float) RETURNS void {OPTIONS} AS $$
+DECLARE
+    deadline timestamptz := clock_timestamp() + seconds * interval '1 s';
+BEGIN
+    WHILE pg_sequence_last_value('raftlog.released') IS DISTINCT FROM hashtextextended(gid, 0) LOOP
+        IF clock_timestamp() > deadline THEN
+            RAISE query_canceled USING MESSAGE = 'the entry of this transaction was not applied in time';
+        END IF;
+        PERFORM pg_sleep(0.001);
+    END LOOP;
+END $$""",
+)
+SCHEMA_CHANGES: Final = "SELECT setval('raftlog.schema_xid', pg_current_xact_id()::text::bigint)"
+
+_HERE: Final = "database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+_GATES: Final = "FROM pg_class WHERE relnamespace = to_regnamespace('raftlog') AND relname ~ '^gate_[0-9]+$'"
+_END_SESSIONS: Final = f"SELECT pg_terminate_backend(pid) FROM pg_locks WHERE {_HERE} AND granted AND "
+_PREPARED: Final = "FROM pg_prepared_xacts WHERE database = current_database() AND gid LIKE 'raftlog-%%'"
+# A gid has the pid of its session, or 0 behind a pooler.
+_ABANDONED: Final = f"""
+SELECT gid {_PREPARED} AND (prepared < now() - %s * interval '1 s'
+    OR split_part(gid, '-', 2) NOT IN (SELECT pid::text FROM pg_stat_activity UNION SELECT '0'))"""
+
+
+def table_of(epoch: int) -> str:
+    return f"raftlog.gate_{epoch}"
+
+
+def awaiting_end(gid: str) -> str:
+    """Return SQL that waits until a transaction with a marker has committed or rolled back."""
+    lock = f"pg_advisory_xact_lock_shared({LOCK_CLASS}, hashtext({quote(gid)}))"
+    return f"SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; SELECT {lock}"
+
+
+def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
+    """Begin a read-only transaction whose rows are exactly those of its applied index. Raises psycopg.Error."""
+    deadline = clock.monotonic() + CUT_TIMEOUT
+    has_markers = execute("SELECT to_regclass('raftlog.markers') IS NOT NULL").fetchall()[0][0]
+    while clock.monotonic() < deadline:
+        execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        if not (has_markers and execute("SELECT FROM raftlog.markers LIMIT 1").rowcount):
+            return
+        execute("ROLLBACK")
+        clock.sleep(0.001)
+    raise psycopg.OperationalError("this host's node has not finished applying a transaction: start the node")
+
+
+class Gate:
+    """The node's control over the transactions on its server. `connection` is in autocommit mode, and one thread's."""
+
+    def __init__(self, connection: psycopg.Connection[Any]) -> None:
+        self.connection = connection
+        connection.prepare_threshold = None
+        self._run("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off; SET synchronous_commit = local")
+        self._run("SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off")
+
+    def _run(self, sql: str, *parameters: object) -> psycopg.Cursor[Any]:
+        return self.connection.execute(sql.encode(), parameters or None)
+
+    def open(self, epoch: int) -> None:
+        table = table_of(epoch)
+        self._run(f"SELECT setval('raftlog.unprepared', 0); CREATE TABLE {table} (); GRANT SELECT ON {table} TO PUBLIC")
+
+    def is_open(self, epoch: int) -> bool:
+        """Return whether transactions of this epoch can begin and commit."""
+        sql = "SELECT to_regclass(%s) IS NOT NULL AND NOT raftlog.is_unprepared_lost()"
+        return bool(self._run(sql, table_of(epoch)).fetchall()[0][0])
+
+    def drain(self, seconds: float) -> bool:
+        """Close the gate if all transactions end within this time. New ones wait. Returns whether it is closed."""
+        try:
+            for (table,) in self._run(f"SELECT oid::regclass::text {_GATES}").fetchall():
+                self._run(f"SET LOCAL lock_timeout = {round(seconds * 1000)}; DROP TABLE IF EXISTS {table}")
+        except (errors.LockNotAvailable, errors.DeadlockDetected):
+            return False
+        return True
+
+    def close(self) -> None:
+        """Close the gate now, and roll back all transactions, whether they are open or prepared."""
+        while not self.drain(0.02):
+            self._run(f"{_END_SESSIONS} relation IN (SELECT oid {_GATES})")
+            for (gid,) in self._run(f"SELECT gid {_PREPARED}".replace("%%", "%")).fetchall():
+                self.roll_back(gid)
+
+    def end_advisory_locks(self) -> None:
+        """End the sessions that hold one, because the next primary will grant it to others."""
+        self._run(f"{_END_SESSIONS} locktype = 'advisory' AND classid <> {LOCK_CLASS}")
+
+    def abandoned(self, seconds: float) -> list[str]:
+        """Return the prepared transactions whose session has ended, or that are older than this."""
+        return [gid for (gid,) in self._run(_ABANDONED, seconds).fetchall()]
+
+    def roll_back(self, gid: str) -> None:
+        # Its application may be rolling it back too, and a restored copy of the database never had it.
+        with suppress(errors.UndefinedObject, errors.ObjectNotInPrerequisiteState, errors.FeatureNotSupported):
+            self._run(f"ROLLBACK PREPARED {quote(gid)}")
+
+    def commit(self, gid: str, *, changes_schema: bool) -> bool:
+        """Commit a transaction, unless that has been done. Returns False if the server has lost it."""
+        if changes_schema:  # until it is done, no connection uses its cache
+            self._run("SELECT setval('raftlog.schema_xid', %s)", _NEVER_VISIBLE)
+        try:
+            if not gid.endswith(UNPREPARED):
+                with suppress(errors.UndefinedObject, errors.FeatureNotSupported):
+                    self._run(f"COMMIT PREPARED {quote(gid)}")
+                    return True
+            self._run(f"SELECT setval('raftlog.released', hashtextextended({quote(gid)}, 0)); {awaiting_end(gid)}")
+            return bool(self._run("SELECT FROM raftlog.markers WHERE gid = %s", gid).rowcount)
+        finally:
+            if changes_schema and not self.connection.closed:
+                self._run(SCHEMA_CHANGES)

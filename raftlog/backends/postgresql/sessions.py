@@ -1,0 +1,208 @@
+"""A connection's sessions: one on this host's server and, unless this host is the primary, one on the primary's.
+
+The application sees one connection, so settings are copied between them, and types are adapted to each server's OIDs.
+Django closes its connection after each request by default, so a process keeps some idle sessions on the primary, and
+all sessions on one server share a cache of its catalog.
+
+A session belongs to its connection's thread. The caches need no lock, because each change is one atomic operation.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
+from math import inf
+from typing import Any, Final
+
+import psycopg
+from psycopg import errors
+from psycopg.adapt import AdaptersMap
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from raftlog.backends.postgresql import settings
+from raftlog.backends.postgresql.capture import Capture
+from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
+from raftlog.backends.postgresql.setup import READ_ONLY, start_session
+from raftlog.backends.postgresql.table_schema import Catalog, Schema
+from raftlog.runtime import clock, forks
+
+WATCH_INTERVAL: Final = 0.5  # seconds
+CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views
+MAX_IDLE: Final = 8  # sessions on the primary that a process keeps
+MAX_DATABASES: Final = 16  # a test process sees many
+FIRST_OWN_OID: Final = 16_384
+
+# Whether the session has used temporary objects, and whether it has anything that no other session could have.
+_STATE: Final = """
+SELECT pg_my_temp_schema() <> 0, EXISTS (
+    SELECT FROM pg_depend WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, pg_my_temp_schema())
+    UNION ALL SELECT FROM pg_lock_status() WHERE pid = pg_backend_pid() AND locktype = 'advisory'
+    UNION ALL SELECT FROM pg_prepared_statements WHERE from_sql UNION ALL SELECT FROM pg_cursors WHERE is_holdable)"""
+_OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname = %s ORDER BY pg_type_is_visible(oid)"
+
+# By Session.database: the schema's version, its catalog, and when a session last saw that version.
+_catalogs: dict[str, tuple[int, Catalog, float]] = {}
+_idle: list[Session] = []
+forks.in_child(_idle.clear)  # psycopg leaves the connections of another process open
+
+
+class WatchedConnection(psycopg.Connection[Any]):
+    """Calls `watch` now and then while it waits for the server. If that raises, the connection is closed."""
+
+    watch: Callable[[], None] | None = None
+
+    def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
+        return super().wait(gen if self.watch is None else self._watched(gen, self.watch), *arguments, **keywords)
+
+    def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
+        due, ready = clock.monotonic() + WATCH_INTERVAL, None
+        while True:
+            try:
+                ready = yield gen.send(ready)
+            except StopIteration as end:
+                return end.value
+            if not ready and clock.monotonic() > due:
+                try:
+                    watch()
+                except Exception:
+                    self.pgconn.finish()
+                    raise
+                due = clock.monotonic() + WATCH_INTERVAL
+
+
+class Session:
+    """One session on a server. `key` identifies the server and the credentials, and is None on this host's own."""
+
+    def __init__(self, connection: Any, key: object = None) -> None:
+        self.connection, self.key = connection, key
+        self.cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
+        project_schema, self.database, connection.has_pooler = start_session(self.cursor)
+        self.schema = Schema(self.cursor, project_schema)
+        self.capture = Capture(self.cursor, self.schema)
+        self.pid = 0 if connection.has_pooler else connection.info.backend_pid
+        self.process = os.getpid()  # a forked child must not use it
+        self.has_settings = False  # whether settings have been made or copied here
+        self.has_temporary = False  # whether it has ever had temporary objects
+        self.is_pinned = False  # whether it has state that cannot be copied, so that all statements must run here
+        self._oids: dict[str, tuple[int, int]] = {}  # by the name of a type: its OID and that of its array
+
+    def run(self, sql: str) -> list[list[Any]]:
+        """Send raftlog's own statements in one message, and return the rows of each one that is a query."""
+        cursor = self.cursor.execute(sql.encode(self.connection.info.encoding), prepare=False)
+        found = [cursor.fetchall()] if cursor.description is not None else []
+        while cursor.nextset():
+            found += [cursor.fetchall()] if cursor.description is not None else []
+        return found
+
+    @property
+    def status(self) -> TransactionStatus:
+        return TransactionStatus(self.connection.pgconn.transaction_status)
+
+    def note_state(self) -> None:
+        """Call this outside a transaction, after a statement that may have left something in the session."""
+        ((self.has_temporary, self.is_pinned),) = settings.query(self.cursor, _STATE)
+
+    def copy_settings(self, source: Session, names: Iterable[str]) -> None:
+        settings.copy_session(source.cursor, self.cursor, names)
+        self.has_settings = True
+        self.keep_read_only()
+
+    def keep_read_only(self) -> None:
+        """Restore raftlog's own settings after a RESET."""
+        if not self.connection.has_pooler:
+            self.run(READ_ONLY if self.key is None else f"{READ_ONLY}; {KEEP_ALIVE}")
+
+    # The catalog
+
+    def see(self, version: int | None) -> None:
+        """Use the process's cache for a result of raftlog.schema_version()."""
+        if version is None:
+            self.schema.forget()
+            return
+        known, catalog, _ = _catalogs.get(self.database) or (0, Catalog(), 0.0)
+        if len(_catalogs) > MAX_DATABASES:
+            _catalogs.clear()
+        _catalogs[self.database] = version, (catalog := catalog if known == version else Catalog()), clock.monotonic()
+        self.schema.share(version, catalog)
+
+    def look(self, max_age: float = CATALOG_AGE) -> None:
+        """Outside a transaction, bring `schema` up to date."""
+        version, catalog, seen_at = _catalogs.get(self.database) or (0, Catalog(), -inf)
+        if clock.monotonic() - seen_at < max_age:
+            self.schema.share(version, catalog)
+            return
+        try:
+            self.see(self.run("SELECT raftlog.schema_version()")[0][0][0])
+        except (errors.InvalidSchemaName, errors.UndefinedFunction):  # no node has used this database yet
+            self.see(None)
+
+    def schema_changed(self) -> None:
+        """This connection has committed a change to the schema, or rolled one back."""
+        _catalogs.pop(self.database, None)
+        self.schema.forget()
+        self._oids.clear()
+
+    # Types
+
+    def adapt(self, adapters: AdaptersMap) -> AdaptersMap:
+        """Return adapters for this server, given some that have the OIDs of any server for the project's own types."""
+        moved: dict[int, int] = {}
+        for info in filter(None, (adapters.types.get(oid) for oid in adapters._loaders[0] if oid >= FIRST_OWN_OID)):
+            if info.name not in self._oids and (rows := settings.query(self.cursor, _OIDS, info.name)):
+                self._oids[info.name] = rows[-1]
+            moved |= dict(zip((info.oid, info.array_oid), self._oids.get(info.name, ()), strict=False))
+        moved.pop(0, None)  # Django registers only the array type of citext
+        return adapters if all(old == new for old, new in moved.items()) else _renumbered(adapters, moved)
+
+
+def _renumbered(adapters: AdaptersMap, moved: dict[int, int]) -> AdaptersMap:
+    def renumber(adapter: Any, attribute: str) -> Any:
+        oid = getattr(adapter, attribute, 0)
+        return type(adapter.__name__, (adapter,), {attribute: moved[oid]}) if oid in moved else adapter
+
+    new = AdaptersMap(adapters)
+    new._loaders = [
+        {oid: loader for oid, loader in loaders.items() if oid not in moved}
+        | {moved[oid]: renumber(loader, "base_oid") for oid, loader in loaders.items() if oid in moved}
+        for loaders in adapters._loaders
+    ]
+    new._dumpers = {
+        style: {kind: renumber(dumper, "oid") for kind, dumper in dumpers.items()}
+        for style, dumpers in adapters._dumpers.items()
+    }
+    return new
+
+
+def key_of(parameters: dict[str, Any], address: str) -> object:
+    return address, sorted((name, value) for name, value in parameters.items() if isinstance(value, str | int))
+
+
+def take_idle(key: object) -> Session | None:
+    for session in [each for each in _idle if each.key == key]:
+        with suppress(ValueError):  # another thread was faster
+            _idle.remove(session)
+            return session
+    return None
+
+
+def open_remote(connection_class: Any, parameters: dict[str, Any], address: str) -> Session:
+    """Raises psycopg.OperationalError."""
+    connection = connection_class.connect(**parameters_for(parameters, address), autocommit=True)
+    session = Session(connection, key_of(parameters, address))
+    session.run(KEEP_ALIVE)
+    return session
+
+
+def give_back(session: Session) -> None:
+    """Keep a session on the primary for another connection, or close it."""
+    if session.process != os.getpid():
+        return
+    if session.status is TransactionStatus.IDLE and not (session.has_temporary or session.is_pinned):
+        _idle.append(session)
+        while len(_idle) > MAX_IDLE or (_idle and _idle[0].key[0] != session.key[0]):  # type: ignore[index]
+            with suppress(IndexError):
+                _idle.pop(0).connection.close()
+    else:
+        session.connection.close()

@@ -1,0 +1,47 @@
+"""The log as a node's own threads use it, through its server and in a session of their own."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftlog.client.exceptions import TransactionNotProposed
+from raftlog.client.node_log import NodeLog, apply_result_of
+from raftlog.client.read_rounds import ReadRounds
+from raftlog.client.session import ClientSession
+from raftlog.exceptions import NotProposed
+from raftlog.runtime.ports import REFUSED
+from raftlog.state_machine.transactions.certify import ApplyResult
+
+
+class ServerLog(NodeLog):
+    """This process's own session would not do: with one voter, it queues all calls while the node stops."""
+
+    def __init__(self, server: Any, timeout: float) -> None:
+        super().__init__()
+        self.timeout = timeout
+        self._session = ClientSession(server)
+        self._rounds = ReadRounds(server)
+
+    def read_index(self) -> int:
+        return self._rounds.wait(self.timeout).up_to
+
+    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+        return self._rounds.confirm(max_age, self.timeout).as_of
+
+    def wake_node(self) -> None:
+        """It is running."""
+
+    def require_space(self, log: int, database: int) -> None:
+        """A command is in the log already, so it cannot be refused."""
+
+    def _propose(self, kind: int, body: bytes, write_lock: object = None) -> ApplyResult:
+        session = self._session
+        try:
+            session.open(self.timeout)
+            pending = session.submit(body, self.timeout, kind)
+        except NotProposed as error:
+            raise TransactionNotProposed(f"nothing was done: {error}") from error
+        outcome = session.wait(pending, pending.sequence, self.timeout, is_patient=True) or session.give_up(pending)
+        if outcome.status == REFUSED:  # the session has expired
+            self._session = ClientSession(session.proposer)
+        return apply_result_of(outcome)

@@ -1,0 +1,173 @@
+"""Runs the queued commands on the primary, one transaction each, in log order (rule: queued commands).
+
+If every host ran them, they would draw other values from sequences than the primary, and would have to ignore the locks
+of its transactions.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final
+
+from django.db import Error as DatabaseError
+from django.db import connections, transaction
+from psycopg.errors import SerializationFailure
+
+from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.client.exceptions import NotReplicable, TransactionConflict, TransactionTooLarge
+from raftlog.client.server_log import ServerLog
+from raftlog.conf import Settings
+from raftlog.consensus.entries import HEADER_BYTES
+from raftlog.exceptions import ApplyStopped, NodeCannotApply, NotMigrated, RaftlogError
+from raftlog.log_fields import log_fields
+from raftlog.node.primary import PrimaryKeeper
+from raftlog.runtime import staleness
+from raftlog.runtime.component import Component
+from raftlog.runtime.ports import FAILED
+from raftlog.runtime.server import RaftServer
+from raftlog.state_machine.batch import Entry, Run, after_commit
+from raftlog.state_machine.commands import call, queued
+from raftlog.state_machine.commands.context import CommandContext, applying
+from raftlog.state_machine.commands.registry import Registry, registry
+from raftlog.state_machine.connection import INCOMPLETE_CHANGES, refuse_in_commands
+from raftlog.state_machine.failures import Blame, blame, encode_failure, lacks_schema
+from raftlog.state_machine.metadata.applied import Applied
+from raftlog.state_machine.metadata.sessions import Result
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.write_set import CommandResult
+
+logger = logging.getLogger("raftlog.apply")
+
+RETRY_INTERVAL: Final = 0.2  # seconds
+OPTIMISTIC_ATTEMPTS: Final = 5  # of a command that conflicts with transactions, before it locks all tables
+# It gives up before PostgreSQL would look for a deadlock, and choose an application's transaction as the victim.
+_LOCK: Final = "SET LOCAL lock_timeout = 500; LOCK {} IN EXCLUSIVE MODE; SET LOCAL lock_timeout = 0"
+
+
+class CommandRunner(Component):
+    """Only the `commands` thread uses the fields. Any thread may call wake()."""
+
+    def __init__(self, settings: Settings, service: RaftServer, keeper: PrimaryKeeper) -> None:
+        super().__init__(settings.node_id, service.died)
+        self._alias, self._service, self._keeper = settings.database, service, keeper
+        self._log = ServerLog(service, settings.proposal_timeout)
+        self._woken = threading.Event()
+        self.add_thread("commands", self._main)
+
+    def wake(self) -> None:
+        self._woken.set()
+
+    def ask_to_stop(self) -> None:
+        super().ask_to_stop()
+        self.wake()
+
+    def _main(self, set_status: Callable[[str], None]) -> None:
+        connection: Any = connections[self._alias]
+        while not self.stopping.is_set():
+            self._woken.clear()
+            try:
+                while self._keeper.is_primary and not self.stopping.is_set() and (entries := self._queued(connection)):
+                    for entry in entries:
+                        set_status(f"running the command of entry {entry.index}")
+                        _run_until_committed(connection, entry)
+            except ApplyStopped as error:
+                self._service.stop_serving(str(error), NodeCannotApply)
+                self.stopping.wait()
+            except (DatabaseError, RaftlogError) as error:
+                text = "a command will be run again: %s"
+                logger.info(text, error, extra=log_fields("apply_held_up", about="command", reason=str(error)))
+                connection.close()
+                self.stopping.wait(RETRY_INTERVAL)
+                continue
+            set_status("waiting for commands")
+            self._woken.wait()
+        connection.close()
+
+    @staleness.local_reads()
+    def _queued(self, connection: Any) -> list[Entry]:
+        with connection.cursor() as cursor:
+            interceptor = connection.local_transaction
+            if interceptor.unblocker is None:  # locks of contrib.locks must be renewed while a transaction holds a row
+                interceptor.log = interceptor.router.log = self._log
+                interceptor.unblocker = Unblocker(interceptor.connection, spares_readers=False)
+                interceptor.unblocker.start()
+            cursor.execute(queued.FIRST.format(f"{quoted(interceptor.local.schema.project_schema)}."))
+            return [Entry(index, term, log_time, bytes(payload)) for index, term, log_time, payload in cursor]
+
+
+def _run_until_committed(connection: Any, entry: Entry) -> None:
+    for attempt in count(1):
+        try:
+            run_queued(connection, entry, registry, locks_tables=attempt > OPTIMISTIC_ATTEMPTS)
+            return
+        except TransactionConflict as error:
+            if not isinstance(error.__cause__, SerializationFailure):
+                raise
+
+
+def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_tables: bool = False) -> None:
+    """Commit a command's changes together with its result, or else its failure.
+
+    It runs at REPEATABLE READ, so that it cannot overwrite a change that it has not seen. With `locks_tables`, no
+    transaction can make such a change meanwhile.
+
+    Raises ApplyStopped if this node cannot run it, and database errors after which it should be run again.
+    """
+    command, body = call.find_command(commands, entry)
+    context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
+    run = Run(None, Applied("", entry.index, entry.term, entry.log_time, b"", 0))
+    run.commands.append(context)
+
+    def function() -> Result:
+        for owner in (connection, connection.connection):  # a lost connection would have it run again forever
+            refuse_in_commands(owner, "close")
+        applying.command = context
+        try:
+            result = call.run(connection.alias, command, context, body)
+        finally:
+            applying.command = None
+        if connection.needs_rollback or connection.connection.info.transaction_status.name == "INERROR":
+            raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
+        run.hooks, connection.run_on_commit = [hook[1] for hook in connection.run_on_commit], []
+        return result
+
+    def commit(result_of: Callable[[], Result]) -> None:
+        with transaction.atomic(using=connection.alias):
+            interceptor = connection.local_transaction
+            with connection.wrap_database_errors, interceptor.request():
+                schema = interceptor.local.schema
+                tables = ", ".join(map(schema.sql_name, schema.table_names())) if locks_tables else ""
+                interceptor.ensure_open(writes=True, modes="ISOLATION LEVEL REPEATABLE READ")
+                if interceptor.unblocker is not None:
+                    interceptor.unblocker.begun()
+                if tables:
+                    interceptor.execute_internally(_LOCK.format(tables))
+            interceptor.command = CommandResult(entry.payload[:HEADER_BYTES], command.name, *result_of())
+
+    try:
+        commit(function)
+    except BaseException as error:  # noqa: BLE001  (it is recorded, or raised again)
+        failure = _failure(connection, command, entry, error)
+        commit(lambda: Result(FAILED, entry.index, encode_failure(failure, command.raises)))
+    else:
+        after_commit(run, lambda: True)
+
+
+def _failure(connection: Any, command: Any, entry: Entry, error: BaseException) -> BaseException:
+    """Return the exception to record. Raises it instead if it is not the command's own."""
+    at_fault = blame(error, command.raises, connection.Database.Error)
+    is_outage = isinstance(error, RaftlogError) and isinstance(error, DatabaseError)
+    if at_fault is Blame.INFRASTRUCTURE or (is_outage and not isinstance(error, NotReplicable | TransactionTooLarge)):
+        raise error if isinstance(error, DatabaseError) else DatabaseError(f"{type(error).__name__}: {error}")
+    if at_fault is Blame.NODE:
+        text = f"entry {entry.index}, command {command.name!r}: {type(error).__name__}: {error}"
+        raise ApplyStopped(f"{text}. Fix this on this host and restart the node") from error
+    if isinstance(error, DatabaseError) and lacks_schema(error):
+        return NotMigrated(
+            f"the command {command.name!r} uses a table or column that is missing from the replicated database: "
+            f"{error}; run `manage.py migrate`"
+        )
+    return error

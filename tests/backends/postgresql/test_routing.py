@@ -1,0 +1,147 @@
+"""A connection on a follower has two sessions, and its application sees one (rule: primary)."""
+
+from contextlib import closing, nullcontext
+
+import pytest
+from django.db import InternalError, OperationalError, transaction
+from psycopg.types import TypeInfo
+from psycopg.types.hstore import register_hstore
+
+from raftlog.backends.postgresql.settings import query
+from tests.backends.postgresql import SCHEMA, Cluster
+
+TABLES = f"""{SCHEMA}
+CREATE VIEW words AS SELECT upper(word) FROM worded; CREATE VIEW clock AS SELECT now() IS NULL AS is_stopped;
+CREATE VIEW indirect AS TABLE clock;
+CREATE FUNCTION today() RETURNS date STABLE LANGUAGE sql AS 'SELECT current_date'"""
+
+
+@pytest.fixture
+def cluster(django_db_blocker):
+    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as made:
+        yield made
+        made.assert_equal()
+
+
+@pytest.fixture
+def follower(cluster):
+    return cluster.hosts[1]
+
+
+def test_only_a_plain_query_outside_a_transaction_reads_this_hosts_copy(cluster, follower):
+    there, here = (host.connection.settings_dict["NAME"] for host in cluster.hosts)
+
+    def where(sql):
+        return follower.run(f"SELECT current_database() FROM (SELECT count(*) FROM ({sql}) AS q) AS counted")[0][0]
+
+    for sql in ("TABLE worded", "TABLE words", "SELECT lower('now')"):
+        assert where(sql) == here, sql
+    for sql in (
+        *("SELECT now()", "SELECT current_timestamp", "TABLE indirect", "SELECT today()", "TABLE pg_locks"),
+        *("SELECT * FROM worded FOR SHARE", "TABLE parent_id_seq", "SELECT pg_try_advisory_xact_lock(1)"),
+    ):
+        assert where(sql) == there, sql
+    with transaction.atomic(follower.name):
+        assert where("TABLE worded") == there
+        assert follower.connection.connection.info.transaction_status.name == "INTRANS"
+
+
+def test_settings_follow_the_connection_in_both_directions_and_end_with_it(follower):
+    show = "SELECT current_setting('search_path'), current_setting('shop.tenant', true), current_user::text"
+    before = follower.run(show)[0]
+    follower.run("SET search_path = tenant, public"), follower.run("SET shop.tenant = 'ann'")
+    with transaction.atomic(follower.name):
+        assert follower.run(show) == [("tenant, public", "ann", before[2])]
+        follower.run("SET ROLE pg_read_all_data; SET LOCAL shop.tenant = 'bob'")
+    assert follower.run(show) == [("tenant, public", "ann", "pg_read_all_data")]
+    [(pid,)] = follower.run("SELECT pg_backend_pid()")
+    follower.connection.close()
+    with transaction.atomic(follower.name):
+        assert follower.run("SELECT pg_backend_pid()") == [(pid,)]  # the process has kept the session
+        assert follower.run(show) == [(before[0], "", before[2])]
+
+
+def test_an_advisory_lock_excludes_other_hosts_and_its_holder_learns_of_a_change_of_primary(cluster, follower):
+    first = cluster.hosts[0]
+    follower.run("SELECT pg_advisory_lock(7)")
+    assert first.run("SELECT pg_try_advisory_lock(7)") == [(False,)]
+    cluster.elect(follower)
+    assert first.run("SELECT pg_try_advisory_lock(7)") == [(True,)]
+    with pytest.raises(OperationalError):
+        follower.run("TABLE worded")
+
+
+def test_a_connection_that_has_released_its_lock_outlives_a_change_of_primary(cluster, follower):
+    follower.run("SELECT pg_advisory_lock(7)"), follower.run("SELECT pg_advisory_unlock(7)")
+    cluster.elect(follower)
+    assert follower.run("INSERT INTO worded VALUES ('a', 1)") == 1
+
+
+def test_prepared_statements_cursors_copy_and_notices_work_on_the_primary(follower):
+    notices = []
+    follower.run("PREPARE add AS INSERT INTO worded VALUES ($1, 1)"), follower.run("EXECUTE add('a')")
+    follower.run("DEALLOCATE add")
+    follower.connection.connection.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    follower.run("DO $$ BEGIN RAISE NOTICE 'hello'; END $$")
+    with follower.connection.cursor() as cursor, cursor.copy("COPY worded FROM STDIN") as copy:
+        copy.write_row(["b", 2])
+    with follower.connection.chunked_cursor() as cursor:
+        cursor.execute("SELECT word FROM worded WHERE random() < 2 ORDER BY word")
+        assert cursor.fetchone() == ("a",)
+        assert follower.run("SELECT count(*) FROM worded") == [(2,)]
+        assert cursor.fetchall() == [("b",)]
+    assert notices == ["hello"]
+
+
+def test_a_type_is_adapted_on_both_servers_although_its_oids_differ(follower):
+    with transaction.atomic(follower.name):  # as in a migration, which registers the primary's OIDs
+        follower.run("CREATE EXTENSION hstore")
+        [oids] = follower.run("SELECT oid, typarray FROM pg_type WHERE typname = 'hstore'")
+        register_hstore(TypeInfo("hstore", *oids), follower.connection.connection)
+        assert follower.run("SELECT 'a=>1'::hstore") == [({"a": "1"},)]
+    assert follower.run("SELECT oid, typarray FROM pg_type WHERE typname = 'hstore'") != [oids]
+    assert follower.run("SELECT 'a=>1'::hstore, ARRAY[%s::hstore]", {"b": "2"}) == [({"a": "1"}, [{"b": "2"}])]
+
+
+def test_an_array_type_may_be_registered_without_the_oid_of_its_elements(follower):
+    follower.run("CREATE EXTENSION citext")
+    [(oid,)] = follower.run("SELECT typarray FROM pg_type WHERE typname = 'citext'")
+    TypeInfo("citext", 0, oid).register(follower.connection.connection)  # as django.contrib.postgres does
+    with transaction.atomic(follower.name):
+        assert follower.run("SELECT ARRAY['a'::citext]") == [(["a"],)]
+
+
+def test_a_transaction_may_choose_its_modes_after_it_has_begun(follower):
+    with pytest.raises(InternalError, match="read-only"), transaction.atomic(follower.name):  # noqa: PT012
+        follower.run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+        assert follower.run("SHOW transaction_isolation") == [("repeatable read",)]
+        follower.run("INSERT INTO worded VALUES ('a', 1)")
+
+
+def test_raftlogs_own_queries_are_not_compiled_whatever_the_session_has_set(follower):
+    follower.run("SET jit = on")
+    interceptor = follower.interceptor
+    with transaction.atomic(follower.name):
+        follower.run("SELECT 1")
+        with interceptor.internal():
+            assert query(interceptor.session.cursor, "SELECT current_setting('jit')") == [("off",)]
+        assert follower.run("SHOW jit") == [("on",)]
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_a_write_that_no_name_in_the_query_reveals_is_replicated(cluster, follower, in_transaction):
+    follower.run(
+        "CREATE FUNCTION noted(int, int) RETURNS int LANGUAGE sql AS $$INSERT INTO plain VALUES ('a'); SELECT 1$$; "
+        "CREATE OPERATOR <+> (FUNCTION = noted, LEFTARG = int, RIGHTARG = int)"
+    )
+    with transaction.atomic(follower.name) if in_transaction else nullcontext():
+        follower.run("SELECT 1 <+> 2")
+    assert follower.run("SELECT a FROM plain") == [("a",)]
+
+
+def test_a_materialized_view_is_refreshed_concurrently(cluster, follower):
+    follower.run("CREATE MATERIALIZED VIEW counted AS SELECT count(*) FROM worded")
+    follower.run("CREATE UNIQUE INDEX ON counted (count)")
+    follower.run("INSERT INTO worded VALUES ('a', 1)")
+    follower.run("REFRESH MATERIALIZED VIEW CONCURRENTLY counted")
+    assert [host.run("TABLE counted") for host in cluster.hosts] == [[(1,)]] * 2

@@ -1,0 +1,1 @@
+"""The commands and settings of test_postgresql_commands.py."""

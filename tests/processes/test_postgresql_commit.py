@@ -1,0 +1,281 @@
+"""A commit on PostgreSQL happens once or not at all, and says which, whatever dies at whichever step.
+
+Three hosts have a server each. commit_steps/ makes a process wait at a step, so that the test can kill something there.
+"""
+
+import itertools
+import json
+import select
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from raftlog.testing.processes import ending_with_caller
+from tests.hosts import TIMEOUT
+from tests.processes.commit_steps import AFTER_COMMIT_PREPARED, AFTER_PROPOSAL, STEPS, Stop
+from tests.processes.postgresql_hosts import DATABASE, PostgresqlCluster
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
+
+LONG = pytest.mark.long("scenarios")
+# Each transaction inserts a row, and counts it in the account "total". It holds that row's lock until it ends.
+COUNT = "UPDATE bank_account SET balance = balance + 1 WHERE name = 'total'"
+INSERT = "INSERT INTO bank_account (name, balance, paid_in) VALUES ('{}', 0, 0) RETURNING id"
+AWAITING_GATE = "SELECT pid FROM pg_locks WHERE NOT granted AND relation::regclass::text LIKE 'raftlog.gate%'"
+WAYS = {
+    "atomic": ["BEGIN", COUNT, INSERT, "COMMIT"],
+    "autocommit": [f"WITH counted AS ({COUNT}) {INSERT}"],
+    # PostgreSQL cannot prepare this one, so its session waits in the server instead.
+    "unprepared": ["BEGIN", "DECLARE held CURSOR WITH HOLD FOR SELECT 1", "CLOSE held", COUNT, INSERT, "COMMIT"],
+}
+_names = (f"row {number}" for number in itertools.count())
+
+
+class Application:
+    """A process beside a node (commit_app.py)."""
+
+    def __init__(self, host):
+        command = ending_with_caller(sys.executable, "-m", "tests.processes.commit_app")
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self.process = subprocess.Popen(command, env=host.environment, text=True, **pipes)
+
+    def send(self, *statements):
+        self.process.stdin.write(json.dumps(statements) + "\n")
+        self.process.stdin.flush()
+
+    def has_responded(self, timeout=0):
+        return bool(select.select([self.process.stdout], [], [], timeout)[0])
+
+    def response(self):
+        assert self.has_responded(TIMEOUT), "the application hangs"
+        return json.loads(self.process.stdout.readline())
+
+    def ask(self, *statements):
+        self.send(*statements)
+        return self.response()
+
+    def run(self, *statements):
+        response = self.ask(*statements)
+        assert "error" not in response, response["error"]
+        return response["rows"]
+
+    def write(self):
+        """Commit a new row, and return its name."""
+        self.run(*statements_of("atomic", name := next(_names)))
+        return name
+
+    def kill(self):
+        if self.process.poll() is None:
+            self.process.kill()
+            self.process.communicate()
+
+
+def statements_of(way, name):
+    return [sql.format(name) for sql in WAYS[way]]
+
+
+def query(host, sql):
+    """Query the host's server without raftlog."""
+    with host.server.connect(DATABASE) as connection:
+        return connection.execute(sql).fetchall()
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("commit")
+    settings = {"settings_module": "tests.processes.commit_steps.settings", "options": {"ELECTION_TIMEOUT": 1.0}}
+    with PostgresqlCluster(3, directory, **settings) as cluster:
+        cluster.begin("bank")
+        cluster.applications = {host: Application(host) for host in cluster}
+        cluster.applications[cluster["a"]].run(INSERT.format("total"))
+        yield cluster
+        for application in cluster.applications.values():
+            application.kill()
+
+
+@pytest.fixture
+def cluster(shared):
+    """All processes run, and each application has a working connection, as on a live site."""
+    shared.restart_stopped()
+    shared.wait_for_primary()
+    for host, application in shared.applications.items():
+        if application.process.poll() is not None:
+            application = shared.applications[host] = Application(host)
+        application.ask("SELECT 1")  # this fails if its server has restarted
+        application.run("BEGIN", "SELECT 1", "COMMIT")
+    return shared
+
+
+def roles(cluster):
+    primary = cluster.wait_for_primary()
+    return primary, *(host for host in cluster if host is not primary)
+
+
+def is_unlocked(host):
+    try:
+        with host.server.connect(DATABASE) as connection, connection.transaction():
+            connection.execute("LOCK TABLE bank_account IN EXCLUSIVE MODE NOWAIT")  # it conflicts with all row locks
+    except psycopg.errors.LockNotAvailable:
+        return False
+    return not query(host, "SELECT gid FROM pg_prepared_xacts")
+
+
+def recover(cluster, writer):
+    """Start what is down, check that nothing is left and that the hosts are identical, and return the rows' names."""
+    cluster.restart_stopped()
+    cluster.wait_for_primary()
+    wait_until(lambda: all(map(is_unlocked, cluster)), "no prepared transaction and no row lock remains", timeout=60)
+    cluster.applications[writer].write()
+    cluster.wait_all_applied(TIMEOUT)
+    first, *others = (query(host, "SELECT name, id, balance FROM bank_account ORDER BY id") for host in cluster)
+    assert others == [first, first]
+    (_, _, total), *rows = first
+    assert total == len(rows), "a transaction was applied twice or in part"
+    writer.manage("raft", "digest")  # it fails unless all hosts are identical
+    assert [status["divergence"] for status in cluster.statuses().values()] == [None] * 3
+    return [name for name, _, _ in rows]
+
+
+def assert_truthful(response, is_stored, application):
+    """Any error but OutcomeUnknown means that nothing was changed. For that one, outcome() must know."""
+    if "error" in response:
+        assert response["is_database_error"], response
+    if response.get("proposal_id"):
+        assert "nothing was changed" not in response["error"]
+        response = application.ask("OUTCOME", response["proposal_id"])
+        assert not response.get("proposal_id"), "the outcome is still unknown after recovery"
+    assert is_stored == ("error" not in response), response
+
+
+# Where the application runs, and what is killed.
+KILLS = [
+    *(("primary", victim) for victim in ("application", "own node", "own server")),
+    *(("follower", victim) for victim in ("application", "own node", "own server")),
+    *(("follower", victim) for victim in ("primary's node", "primary's server", "primary's host")),
+]
+# The other ways differ from "atomic" only if these die.
+VICTIMS = {
+    "autocommit": ["primary's node", "primary's server"],
+    "unprepared": ["application", "primary's node", "primary's server"],
+}
+QUICK = {
+    ("atomic", "follower", "application", STEPS[1]),
+    ("atomic", "primary", "application", AFTER_PROPOSAL),
+    ("atomic", "follower", "primary's server", AFTER_PROPOSAL),
+    ("atomic", "primary", "own node", AFTER_COMMIT_PREPARED),
+}
+CASES = [
+    pytest.param(*case, marks=() if case in QUICK else LONG)
+    for way, (place, victim), step in itertools.product(WAYS, KILLS, STEPS)
+    if victim in VICTIMS.get(way, [victim])
+    for case in [(way, place, victim, step)]
+]
+
+
+@pytest.mark.parametrize(("way", "place", "victim", "step"), CASES)
+def test_a_process_is_killed_during_a_commit(cluster, way, place, victim, step):
+    primary, follower, bystander = roles(cluster)
+    host = primary if place == "primary" else follower
+    application, name = cluster.applications[host], next(_names)
+    victims = {
+        "application": [application],
+        "own node": [host],
+        "own server": [host.server],
+        "primary's node": [primary],
+        "primary's server": [primary.server],
+        "primary's host": [primary, primary.server],
+    }[victim]
+    with Stop(primary if step in (AFTER_PROPOSAL, AFTER_COMMIT_PREPARED) else host, step) as stop:
+        application.send(*statements_of(way, name))
+        wait_until(stop.is_reached, f"the commit is {step}", timeout=30)
+        is_prepared = bool(query(primary, "SELECT gid FROM pg_prepared_xacts"))
+        is_visible = bool(query(primary, f"SELECT id FROM bank_account WHERE name = '{name}'"))
+        assert (is_prepared, is_visible) == (step in STEPS[1:3] and way != "unprepared", step == AFTER_COMMIT_PREPARED)
+        for each in victims:
+            each.kill()
+    if victim != "application" and (host is primary or victim.startswith("primary's")):
+        cluster.wait_for_primary(other_than=primary)
+    cluster.restart_stopped()
+    response = None if victim == "application" else application.response()
+
+    count = recover(cluster, bystander).count(name)
+    if response is not None:
+        assert_truthful(response, count == 1, application)
+    if step in (AFTER_PROPOSAL, AFTER_COMMIT_PREPARED):
+        assert count == 1, "its entry was committed"
+    elif victim == "application":
+        assert count == 0
+
+
+@pytest.mark.parametrize("place", [pytest.param("primary", marks=LONG), "follower"])
+def test_a_transfer_lets_an_open_transaction_finish(cluster, place):
+    primary, follower, successor = roles(cluster)
+    application, name = cluster.applications[primary if place == "primary" else follower], next(_names)
+    application.run("BEGIN", COUNT)
+    with ThreadPoolExecutor() as executor:
+        transfer = executor.submit(primary.manage, "raft", "transfer", successor.node_id)
+        cluster.wait_for_leader(TIMEOUT, other_than=[primary.node_id])
+        cluster.applications[successor].send(*statements_of("atomic", later := next(_names)))
+        application.run(INSERT.format(name), "COMMIT")
+        transfer.result()
+    assert "error" not in cluster.applications[successor].response()
+    assert cluster.wait_for_primary() is successor
+    assert {name, later} <= set(recover(cluster, primary))
+
+
+def test_draining_the_primary_lets_an_open_transaction_finish(cluster):
+    primary, follower, _ = roles(cluster)
+    application, name = cluster.applications[follower], next(_names)
+    application.run("BEGIN", COUNT)
+    with ThreadPoolExecutor() as executor:
+        drain = executor.submit(primary.manage, "raft", "drain", "--grace=0")
+        wait_until(lambda: query(primary, AWAITING_GATE), "the next primary waits for the transaction", TIMEOUT)
+        wait_until(lambda: not query(primary, AWAITING_GATE), "its first attempt has timed out", TIMEOUT)
+        assert not drain.done()
+        application.run(INSERT.format(name), "COMMIT")
+        drain.result()
+    assert primary.status(timeout=TIMEOUT)["primary"]["node_id"] != primary.node_id
+    primary.manage("raft", "drain", "--undo", "--grace=0")
+    assert name in recover(cluster, primary)
+
+
+@pytest.mark.parametrize("place", [pytest.param("primary", marks=LONG), "follower"])
+def test_a_deposed_primary_commits_nothing(cluster, place):
+    """Its server still runs, and has a transaction with a lock that the new primary knows nothing of."""
+    primary, follower, other = roles(cluster)
+    application, name = cluster.applications[primary if place == "primary" else follower], next(_names)
+    application.run("BEGIN", COUNT, INSERT.format(name))
+    primary.pause()
+    cluster.wait_for_primary(other_than=primary)
+    later = cluster.applications[other].write()
+    application.send("COMMIT")
+    response = application.response()
+    assert "error" in response
+    assert query(primary, f"SELECT name FROM bank_account WHERE name IN ('{name}', '{later}')") == []
+    names = recover(cluster, other)
+    assert (name in names, later in names) == (False, True)
+    assert_truthful(response, False, application)
+
+
+@pytest.mark.parametrize("victim", ["node", pytest.param("server", marks=LONG)])
+def test_no_value_of_a_sequence_is_repeated_after_a_failover(cluster, victim):
+    """Neither value is in a row any more, so the new primary can know them only from the sequence's position."""
+    primary, follower, other = roles(cluster)
+    application, name = cluster.applications[follower], next(_names)
+    draw = "SELECT nextval(pg_get_serial_sequence('bank_account', 'id'))"
+    [[deleted]] = application.run(INSERT.format(name))
+    application.run(f"DELETE FROM bank_account WHERE name = '{name}'")
+    [[drawn]] = application.run(draw)
+    (primary if victim == "node" else primary.server).kill()
+    cluster.wait_for_primary(other_than=primary)
+    [[after]] = cluster.applications[other].run(draw)
+    assert deleted < drawn < after
+    recover(cluster, other)
+    [[highest]] = query(primary, "SELECT max(id) FROM bank_account")
+    other.manage("raft", "transfer", primary.node_id)
+    assert cluster.wait_for_primary() is primary
+    assert application.run(draw)[0][0] > highest > after

@@ -1,0 +1,135 @@
+"""What a command may do on PostgreSQL, where it is a transaction of its own (rule: queued commands)."""
+
+from contextlib import closing, nullcontext
+from itertools import takewhile
+
+import pytest
+from django.db import close_old_connections, connection, connections, transaction
+
+from raftlog.client.command import Command
+from raftlog.state_machine.commands.registry import Registry
+from tests.backends import postgresql
+from tests.client.one_node import one_node
+from tests.state_machine.warehouse import commands
+from tests.state_machine.warehouse.models import MODELS, Item
+
+
+@pytest.fixture
+def known():
+    made = Registry()
+    for command in (commands.add_item, commands.add_item_as, commands.run_sql):
+        made.add(command)
+    return made
+
+
+@pytest.fixture
+def node(known, django_db_blocker):
+    with django_db_blocker.unblock(), one_node(postgresql.settings(0), *MODELS, commands=known) as made:
+        yield made
+
+
+@pytest.fixture
+def other(node):
+    with postgresql.connect(connection.settings_dict) as made:
+        yield made
+
+
+@pytest.fixture
+def propose(known, node):
+    def as_command(function):
+        known.add(command := Command(function, name="own"))
+        try:
+            return command.propose()
+        finally:
+            node.settle()
+
+    return as_command
+
+
+def names(other):
+    return [name for (name,) in other.execute("SELECT name FROM warehouse_item ORDER BY id")]
+
+
+def logged_errors(caplog):
+    return [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info]
+
+
+ENDS = {
+    "COMMIT": lambda: connection.cursor().execute("COMMIT"),
+    "ROLLBACK": lambda: connection.cursor().execute("ROLLBACK"),
+    "commit()": lambda: connection.connection.commit(),
+    "rollback()": lambda: connection.connection.rollback(),
+    "close()": lambda: connection.close(),
+    "close() of the driver": lambda: connection.connection.close(),
+    "close_old_connections()": close_old_connections,
+    "close_all()": connections.close_all,
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_command_that_ends_its_transaction_fails_alone(propose, other, end):
+    def ends(ctx):
+        Item.objects.create(name="between")
+        ENDS[end]()
+
+    commands.add_item.propose(name="before")
+    with pytest.raises(Exception, match=r"COMMIT (and|or) ROLLBACK"):
+        propose(ends)
+    commands.add_item.propose(name="after")
+    assert names(other) == ["before", "after"]
+
+
+def test_hooks_and_effects_may_read_rows_and_change_none(propose, other, caplog):
+    seen = []
+
+    def mark(block):
+        with block():
+            seen.append(Item.objects.get().stock)
+        with block():
+            Item.objects.update(stock=1)
+
+    def effects(ctx):
+        Item.objects.create(name="nail")
+        transaction.on_commit(lambda: mark(transaction.atomic))
+        ctx.on_leader(lambda: mark(nullcontext))
+
+    propose(effects)
+    assert other.execute("SELECT stock FROM warehouse_item").fetchall() == [(0,)]
+    assert seen == [0, 0]
+    assert logged_errors(caplog) == ["NotReplicable"] * 2
+
+
+def test_hooks_and_effects_change_no_schema(propose, caplog):
+    def effects(ctx):
+        transaction.on_commit(lambda: connection.cursor().execute("DROP TABLE warehouse_shelf"))
+        ctx.on_leader(lambda: connection.cursor().execute("CREATE TABLE made (id integer PRIMARY KEY)"))
+
+    propose(effects)
+    assert {"made", "warehouse_shelf"} & {*connection.introspection.table_names()} == {"warehouse_shelf"}
+    assert logged_errors(caplog) == ["NotReplicable"] * 2
+
+
+def test_a_command_under_another_role_gets_an_automatic_key_and_keeps_its_role(other):
+    other.execute("GRANT USAGE ON SCHEMA public TO pg_monitor; GRANT ALL ON warehouse_item TO pg_monitor")
+    assert commands.add_item_as.propose(role="pg_monitor") == [1, "pg_monitor"]
+
+
+def test_a_local_role_ends_with_its_command(node):
+    commands.run_sql.propose(sql="SET LOCAL ROLE pg_monitor")
+    assert commands.run_sql.propose(sql="SELECT current_setting('role')") == ["none"]
+
+
+def test_a_command_may_change_the_schema(other):
+    commands.run_sql.propose(sql="ALTER TABLE warehouse_shelf RENAME TO rack")
+    assert commands.run_sql.propose(sql="SELECT count(*) FROM rack") == [0]
+
+
+def test_equal_notifications_are_folded_only_within_a_command(other):
+    other.execute("LISTEN work")
+    for _ in range(2):
+        commands.run_sql.propose(sql="SELECT pg_notify('work', 'd'), pg_notify('work', 'd')")
+    with pytest.raises(Exception, match="cannot rewrite"):
+        commands.run_sql.propose(sql="DO $$ BEGIN EXECUTE 'NOT' || 'IFY work, ''e'''; END $$")
+    other.execute("NOTIFY work, '.'")
+    with closing(other.notifies(timeout=60)) as received:
+        assert "".join(takewhile(".".__ne__, (each.payload for each in received))) == "dd"
