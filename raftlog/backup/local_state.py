@@ -23,7 +23,7 @@ from raftlog.locations import is_installed
 from raftlog.state_machine.files.media import is_configured, local_storages
 
 MAX_SHOWN: Final = 15  # names beside the database
-_NAMES_A_PATH: Final = re.compile(r"_(DIR|DIRECTORY|FOLDER|PATH|ROOT)$")
+_NAMES_A_PATH: Final = re.compile(r"(?<!_COOKIE)_(DIR|DIRECTORY|FOLDER|PATH|ROOT)$")  # a cookie's is in a URL
 _IS_THIS_HOST: Final = re.compile(r"\b(localhost|127\.0\.0\.1|unix:)")
 # What a deployment brings to every host.
 _IS_CODE: Final = re.compile(

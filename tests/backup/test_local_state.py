@@ -31,6 +31,12 @@ def test_code_and_replicated_files_are_not_listed(home):
     assert found(home) == []
 
 
+def test_the_path_of_a_cookie_is_not_a_directory(home, monkeypatch):
+    """On SQLite, "/" would be left out anyway, because it contains the database."""
+    monkeypatch.setattr(connections["default"], "vendor", "postgresql")
+    assert found(home) == []
+
+
 def test_files_beside_the_database_and_directories_in_the_settings_are_listed(home, settings):
     for directory in (home / "favicons", home.parent / "assets"):
         directory.mkdir()
