@@ -64,7 +64,7 @@ start_postgresql() {
     as_owner "$programs/initdb" --no-sync --auth trust --username postgres --encoding UTF8 "$server" >/dev/null
     servers+=("$server")
     as_owner "$programs/pg_ctl" start --silent --pgdata "$server" --log "$server/log" \
-        --options "-p $PGPORT -k $server -c fsync=off -c full_page_writes=off"
+        --options "-p $PGPORT -k $server -c fsync=off -c full_page_writes=off -c max_prepared_transactions=100 -c max_connections=200"
     "$programs/createdb" test
 }
 unset VIRTUAL_ENV

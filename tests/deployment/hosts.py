@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import configparser
 import contextlib
+import json
 import os
 import pwd
 import shlex
@@ -16,11 +17,16 @@ import signal
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from raftlog.transport.certificates import Certificates, make_certificates
+from tests.deployment.customers import enter_namespace
+from tests.postgresql_server import PostgresqlServer
 from tests.waiting import wait_until
 
 USER = "nobody"
+PASSWORD = "of-the-role"
 TIMEOUT = 180  # seconds
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 NGINX_MAIN = """
@@ -63,6 +69,7 @@ class Machine:
     def __init__(self, directory: Path, in_network: list[str]) -> None:
         self.directory = directory
         self.in_network = in_network
+        self.namespace = in_network[-1].removeprefix("--net=")
         self.processes: dict[str, subprocess.Popen] = {}
         directory.mkdir()
 
@@ -96,6 +103,9 @@ class Machine:
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
 
+    def close(self) -> None:
+        self.kill()
+
 
 class Host(Machine):
     """A machine with a copy of the shop, which belongs to USER."""
@@ -126,6 +136,18 @@ class Host(Machine):
         )
         assert done.returncode == 0, f"{self.directory.name}$ manage.py {arguments}\n{done.stdout}{done.stderr}"
         return done.stdout
+
+    def deploy(self, *arguments: str) -> dict[str, list[str]]:
+        """Run `raft deploy`, and return the steps that it prints."""
+        return json.loads(self.manage("raft", "deploy", "--json", *arguments))["steps"]
+
+    def lose_power(self) -> None:
+        """Call this with the link down, so that no other host hears that its connections have closed."""
+        self.kill()
+
+    def boot(self, *units: str) -> None:
+        self.systemctl("start", *units)
+        self.start_nginx()
 
     def systemctl(self, verb: str, *units: str) -> None:
         """Start, stop or restart, in the order that After= gives."""
@@ -166,3 +188,46 @@ class Host(Machine):
                 return False
 
             wait_until(is_ready, f"{name} is ready", TIMEOUT)
+
+
+class PostgresqlHost(Host):
+    """Its server admits no other host and prepares no transaction, until it gets the lines of `raft deploy`."""
+
+    def __init__(self, directory: Path, in_network: list[str], environment: dict[str, str]) -> None:
+        super().__init__(directory, in_network, environment)
+        # The server inherits this thread's namespace, and ends with it.
+        self._inside = ThreadPoolExecutor(1, initializer=enter_namespace, initargs=(self.namespace,))
+        self.server = self._inside.submit(self._create_server).result()
+        self.environment = environment | {"PGPORT": str(self.server.port), "PGPASSWORD": PASSWORD}
+
+    def _create_server(self) -> PostgresqlServer:
+        server = PostgresqlServer(self.directory / "postgresql.log", max_prepared_transactions=0)
+        with server.connect() as admin:  # as in docs/howto/transactions.md
+            admin.execute(f"CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'")
+            admin.execute("CREATE DATABASE shop OWNER shop")
+            admin.execute("GRANT SET ON PARAMETER session_replication_role TO shop")
+        files = Certificates(self.directory)
+        make_certificates(files, "postgresql", [b"any secret"], ["localhost"])
+        for name, source in (("server.crt", files.certificate), ("server.key", files.key)):
+            shutil.chown(shutil.copy(source, server.directory / name), "postgres")
+        return server
+
+    def deploy(self, *arguments: str) -> dict[str, list[str]]:
+        steps = super().deploy(*arguments)
+        for file in ("postgresql.conf", "pg_hba.conf"):
+            self.server.configure(*steps[f"In this host's {file}"], file=file)
+        self._inside.submit(self.server.restart).result()
+        return steps
+
+    def lose_power(self) -> None:
+        self.server.kill()
+        super().lose_power()
+
+    def boot(self, *units: str) -> None:
+        self._inside.submit(self.server.start).result()
+        super().boot(*units)
+
+    def close(self) -> None:
+        super().close()
+        self.server.close()
+        self._inside.shutdown()

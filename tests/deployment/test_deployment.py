@@ -1,6 +1,7 @@
 """A whole site from the files of `raft deploy`, under load: three hosts and a balancer, each in a network namespace.
 
-The commands come from the recipes in the documentation. The tests share the deployment and run in this order.
+The commands come from the recipes in the documentation. The tests share one deployment for each engine, and run in this
+order. With `--dist loadgroup`, the engines run side by side.
 """
 
 import json
@@ -17,7 +18,7 @@ from raftlog.transport.certificates import Certificates, make_certificates
 from tests import services
 from tests.architecture.source import ROOT
 from tests.deployment.customers import Customer, status_of
-from tests.deployment.hosts import USER, Host, Machine
+from tests.deployment.hosts import USER, Host, Machine, PostgresqlHost
 from tests.torture.network import NamespaceNetwork, NetworkUnavailable
 from tests.waiting import wait_until
 
@@ -25,17 +26,19 @@ pytestmark = [pytest.mark.long("deployment"), pytest.mark.timeout(1200)]
 
 OLD_KEY, NEW_KEY = "old-" + "0123456789" * 5, "new-" + "9876543210" * 5
 UNITS = ("shop-node", "shop-web")
+HOSTS = {"sqlite": Host, "postgresql": PostgresqlHost}
 
 
 class Deployment:
-    def __init__(self, directory, network):
+    def __init__(self, directory, network, engine):
+        self.engine = engine
         self.addresses = {node_id: f"10.79.1.{number}" for number, node_id in enumerate("abc", 1)}
         members = ",".join(f"{node_id}=wss://{address}:8000" for node_id, address in self.addresses.items())
         # The user cannot write bytecode beside the modules, and would compile them all for each command.
         (cache := directory / "bytecode").mkdir()
         shutil.chown(cache, USER)
         self.hosts = {
-            node_id: Host(
+            node_id: HOSTS[engine](
                 directory / node_id,
                 network.command_prefix(node_id),
                 {"RAFTLOG_NODE_ID": node_id, "RAFTLOG_MEMBERS": members, "PYTHONPYCACHEPREFIX": str(cache)},
@@ -43,7 +46,7 @@ class Deployment:
             for node_id in self.addresses
         }
         self.balancer = Machine(directory / "balancer", network.command_prefix("balancer"))
-        self.namespace = self.balancer.in_network[-1].removeprefix("--net=")
+        self.namespace = self.balancer.namespace
         self.customers = [Customer(f"customer{number}", self.namespace) for number in range(3)]
 
     def build(self):
@@ -55,10 +58,9 @@ class Deployment:
             host.install("project")
             host.set_secret_keys(OLD_KEY)
             host.manage("raft", "certificates")
-            host.manage("raft", "deploy", "--workers=2", f"--certificate={certificate}", "--env=PYTHONPYCACHEPREFIX")
+            host.deploy("--workers=2", f"--certificate={certificate}", "--env=PYTHONPYCACHEPREFIX")
             host.manage("collectstatic", "--noinput")
-            host.systemctl("start", *UNITS)
-            host.start_nginx()
+            host.boot(*UNITS)
         self.hosts["a"].manage("migrate")
         logging = self.balancer.directory / "logging.cfg"
         logging.write_text("global\n    log stdout format raw local0\n")
@@ -72,7 +74,7 @@ class Deployment:
         for customer in self.customers:
             customer.stopping.set()
         for machine in (self.balancer, *self.hosts.values()):
-            machine.kill()
+            machine.close()
 
     def status_of(self, address, port, path):
         return status_of(self.namespace, address, port, path)
@@ -110,8 +112,8 @@ class Deployment:
         return json.loads(self.hosts[asked].manage("raft", "status", "--json"))["leader_id"]
 
 
-@pytest.fixture(scope="module")
-def deployment():
+@pytest.fixture(scope="module", params=[pytest.param(name, marks=pytest.mark.xdist_group(name)) for name in HOSTS])
+def deployment(request):
     for program in ("haproxy", "nginx", "setpriv"):
         services.program(program)
     try:
@@ -120,7 +122,7 @@ def deployment():
         services.missing(str(error))
     with tempfile.TemporaryDirectory() as directory:  # other users cannot enter pytest's directories
         Path(directory).chmod(0o755)
-        made = Deployment(Path(directory), network)
+        made = Deployment(Path(directory), network, request.param)
         try:
             made.build()
             yield made
@@ -152,6 +154,13 @@ def test_the_services_run_as_the_user_and_the_public_sees_only_the_site(site):
     asked = re.findall("Not Found: (/raft/.*)", "".join(each.log("shop-web") for each in site.hosts.values()))
     assert asked == ["/raft/tours"]
     assert site.take_failures() == []
+
+
+def test_raft_check_finds_nothing_to_add_to_what_raft_deploy_said(site):
+    report = json.loads(site.hosts["b"].manage("raft", "check", "--timeout=10", "--json"))
+    servers = [(each["result"], each["detail"]) for each in report["checks"] if each["what"].startswith("PostgreSQL")]
+    reached = [("ok", f"reached from {others}") for others in ("b, c", "a, c", "a, b")]
+    assert (servers, report["missing_lines"]) == (reached if site.engine == "postgresql" else [], {})
 
 
 def test_a_rolling_deploy_with_a_migration_fails_no_request(site):
@@ -210,15 +219,14 @@ def test_a_host_that_loses_power_fails_only_the_requests_that_it_was_serving(sit
     host = site.hosts[node_id]
     host.set_link("down")
     cut_at = time.monotonic()
-    host.kill()
+    host.lose_power()
     site.wait_until_served_by(site.hosts.keys() - {node_id})
     for failure in site.take_failures():
         (line,) = [line for line in site.balancer.log("haproxy").splitlines() if f"{failure.path} " in line]
         assert (failure.began_at < cut_at, f"/{node_id} " in line) == (True, True), (failure, line)
 
     host.set_link("up")
-    host.systemctl("start", *UNITS)
-    host.start_nginx()
+    host.boot(*UNITS)
     site.wait_until_served_by("abc")
     assert site.take_failures() == []
 

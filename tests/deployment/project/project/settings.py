@@ -1,5 +1,9 @@
-"""Production settings. The node's ID and the members come from RAFTLOG_* variables, and the keys from a file."""
+"""Production settings. The node's ID and the members come from RAFTLOG_* variables, and the keys from a file.
 
+A host with PostgreSQL also sets PGPORT and PGPASSWORD.
+"""
+
+import os
 from pathlib import Path
 
 BASE_DIR = Path(__file__).resolve().parent.parent
@@ -18,6 +22,14 @@ MIDDLEWARE = [
 ]
 ROOT_URLCONF = "shop.views"
 DATABASES = {"default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}
+if "PGPORT" in os.environ:
+    DATABASES["default"] = {
+        "ENGINE": "raftlog.backends.postgresql",
+        "HOST": "127.0.0.1",
+        "NAME": "shop",
+        "USER": "shop",
+        "OPTIONS": {"sslmode": "require"},
+    }
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
 STATIC_URL, STATIC_ROOT = "static/", BASE_DIR / "static"

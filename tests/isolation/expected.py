@@ -1,0 +1,25 @@
+"""The specs that do not agree, each with its verdict and the reason. A run fails if any spec has another verdict."""
+
+EXPECTED: dict[str, tuple[str, str]] = {
+    **dict.fromkeys(
+        ("inherit-temp", "temp-schema-cleanup"), ("refused", "a schema change that also uses temporary objects")
+    ),
+    **dict.fromkeys(("prepared-transactions", "prepared-transactions-cic"), ("refused", "PREPARE TRANSACTION")),
+    "insert-conflict-specconflict": ("refused", "its index calls a function that needs a setting of the session"),
+    **dict.fromkeys(
+        ("detach-partition-concurrently-2", "detach-partition-concurrently-3", "detach-partition-concurrently-4"),
+        ("differs", "DETACH PARTITION ignores CONCURRENTLY"),
+    ),
+    **dict.fromkeys(
+        (
+            *("alter-table-4", "cluster-conflict", "intra-grant-inplace-db"),
+            *("reindex-concurrently", "reindex-concurrently-toast", "reindex-schema"),
+            *("vacuum-concurrent-drop", "vacuum-conflict"),
+        ),
+        ("differs", "a statement outside a transaction runs on the host's own copy, so it does not wait"),
+    ),
+    "partition-drop-index-locking": ("differs", "pg_stat_activity shows raftlog's own last statement"),
+    "plpgsql-toast": ("differs", "a code block cannot COMMIT"),
+    "stats": ("differs", "each server has its own statistics"),
+    "truncate-conflict": ("differs", "TRUNCATE also needs the SELECT privilege"),
+}
