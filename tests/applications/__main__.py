@@ -13,12 +13,12 @@ from pathlib import Path
 
 from django.conf import settings
 
-from tests.applications import ara, bugsink, helpdesk, netbox, page, wagtail
+from tests.applications import ara, bugsink, helpdesk, netbox, page, pulp, wagtail
 from tests.applications.application import Application
 from tests.applications.hosts import Hosts, install
 from tests.applications.run import Result, run
 
-MODULES = (bugsink, ara, helpdesk, wagtail, netbox)
+MODULES = (bugsink, ara, helpdesk, wagtail, netbox, pulp)
 APPLICATIONS = {module.__name__.rpartition(".")[2]: module.APPLICATION for module in MODULES}
 RUNS = {"stock": ["stock"], "raftlog": ["raftlog", "killed"]}  # the runs on each backend
 

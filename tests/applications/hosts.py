@@ -35,9 +35,10 @@ ALLOWED_HOSTS = ["127.0.0.1"]
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # every round logs in
 DATABASES["default"] |= json.loads(os.environ["HOST_DATABASE"])
 if "RAFTLOG_OPTIONS" in os.environ:
-    INSTALLED_APPS = [*INSTALLED_APPS, "raftlog"]
-    DATABASES["default"]["ENGINE"] = "raftlog.backends.{engine}"
     RAFTLOG = json.loads(os.environ["RAFTLOG_OPTIONS"])
+    if "RAFTLOG_WRAPPED_SETTINGS" not in os.environ:
+        INSTALLED_APPS = [*INSTALLED_APPS, "raftlog"]
+        DATABASES["default"]["ENGINE"] = "raftlog.backends.{engine}"
 """
 # A response with status 500 does not say why, and the applications log in different ways or not at all.
 GUNICORN_CONFIG = """
@@ -87,7 +88,10 @@ class Hosts:
         self.replicated = replicated
         self.programs, self.project = installed / "venv" / "bin", installed / "project"
         command = [str(self.programs / "python"), "-m", "django"]
-        self.cluster = ProcessCluster(3, directory, settings_module="host_settings", command=command)
+        module, environment = application.wrapped_settings or "host_settings", dict(application.environment)
+        if application.wrapped_settings and replicated:
+            module, environment["RAFTLOG_WRAPPED_SETTINGS"] = "raftlog.settings", module
+        self.cluster = ProcessCluster(3, directory, settings_module=module, command=command, environment=environment)
         *self.ports, self._redis_port = free_ports(4)
         self.worker_restarts = 0
         self._processes: dict[tuple[str, str], subprocess.Popen[bytes]] = {}
@@ -125,11 +129,16 @@ class Hosts:
         for host, port in zip(self.cluster, self.ports, strict=True):
             for alias in self.application.local_databases:
                 host.manage("migrate", "--database", alias, timeout=300)
-            gunicorn = [str(self.programs / "gunicorn"), "--bind", f"127.0.0.1:{port}", self.application.wsgi]
-            self._start(host.node_id, "web", gunicorn)
-            if self.application.worker:
-                self._start(host.node_id, "worker", [*host.command, *self.application.worker])
+            web = [str(self.programs / self.application.web_program), "--bind", f"127.0.0.1:{port}"]
+            self._start(host.node_id, "web", [*web, self.application.wsgi] if self.application.wsgi else web)
+            self._start_worker(host.node_id)
         wait_until(lambda: all(map(_listens, self.ports)), f"gunicorn listens; see web.log in {self.cluster.directory}")
+
+    def _start_worker(self, name: str) -> None:
+        if self.application.worker_program:
+            self._start(name, "worker", [str(self.programs / self.application.worker_program)])
+        elif self.application.worker:
+            self._start(name, "worker", [*self.cluster[name].command, *self.application.worker])
 
     def _start(self, name: str, role: str, command: Sequence[str]) -> None:
         host = self.cluster[name]
@@ -149,7 +158,7 @@ class Hosts:
         for (name, role), process in self._processes.items():
             if role == "worker" and process.poll() is not None:
                 self.worker_restarts += 1
-                self._start(name, role, [*self.cluster[name].command, *self.application.worker])
+                self._start_worker(name)
 
     def are_idle(self) -> bool:
         self.supervise()
