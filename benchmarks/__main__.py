@@ -72,7 +72,7 @@ def measure(name: str, directory: Path, options: argparse.Namespace) -> Iterator
             tell(f"{name} is skipped. To measure it, install {missing}")
             return
         tell(f"{name}: starting")
-        network = Network(processes, directory.parent / "delay", system.ports.values())
+        network = Network(processes, directory.parent / "delay", system.all_ports)
         system.start()
         tell(f"{name}: filling the tables")
         site = Site(system, network, options)

@@ -1,7 +1,7 @@
 """The systems that serve the site, each on the hosts a, b and c. Host a has the leader or the primary.
 
 Only the links that would cross hosts are delayed (network.py): those between raftlog's nodes and between Galera's
-servers, PostgreSQL's WAL streams, and the connections from the applications on b and c to its primary.
+servers, PostgreSQL's WAL streams, and the connections from an application to another host's PostgreSQL server.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ import shutil
 import socket
 import sys
 from abc import ABC, abstractmethod
+from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.processes import Processes
 from benchmarks.whole_site.network import FAR, NEAR
+from raftlog.cluster.ask import connect
+from raftlog.conf import load_settings
 from raftlog.testing.processes import free_ports
 
 HOSTS: Final = "abc"
@@ -41,7 +44,9 @@ class System(ABC):
 
     def __init__(self, processes: Processes, name: str) -> None:
         self.processes, self.directory = processes, processes.directory
-        self.ports = dict(zip(HOSTS, free_ports(3), strict=True))
+        self.all_ports = free_ports(6)
+        self.ports = dict(zip(HOSTS, self.all_ports[:3], strict=True))  # of the database servers
+        self.node_ports = dict(zip(HOSTS, self.all_ports[3:], strict=True))
         name, _, self.checkout = name.partition("@")
         self.words = set(name.split("-"))
 
@@ -158,15 +163,16 @@ class Raftlog(WithPostgreSQL):
             (self.directory / "raftlog").symlink_to(Path(self.checkout, "raftlog").resolve(strict=True))
         for host in HOSTS if "pg" in self.words else ():
             self.create(host)
-            self.serve(host)
+            self.serve(host, listen_addresses=NEAR, max_prepared_transactions="200")
         for host in HOSTS:
             command = [sys.executable, "-m", "django", "raft", "run"]
             self.processes.start(f"node-{host}", command, env=self.environment(host))
         self.processes.wait_until(self._all_listen, "the nodes listen")
         self.processes.wait_until(self._make_leader, "a leads")
+        self.processes.wait_until(lambda: not self.trouble(), "a has taken over")
 
     def _all_listen(self) -> bool:
-        for port in self.ports.values():
+        for port in self.node_ports.values():
             socket.create_connection((NEAR, port)).close()
         return True
 
@@ -182,17 +188,27 @@ class Raftlog(WithPostgreSQL):
         return json.loads(self._raft("status", "--json", "--timeout", "10"))["leader_id"]
 
     def trouble(self) -> str:
-        return "" if self._leader() == "a" else "the leader has changed"
+        if self._leader() != "a":
+            return "the leader has changed"
+        return "" if "pg" not in self.words or self._primary() == "a" else "the primary has changed"
+
+    def _primary(self) -> str:
+        with closing(connect(load_settings(self.settings("a")["raftlog"]))) as client:
+            return str((client.request("status", timeout=10)["primary"] or {}).get("node_id", ""))
 
     def settings(self, host: str) -> dict[str, Any]:
         raftlog = {
             "NODE_ID": host,
-            "MEMBERS": {name: f"ws://{FAR}:{port}" for name, port in self.ports.items()},
-            "BIND": f"{NEAR}:{self.ports[host]}",
+            "MEMBERS": {name: f"ws://{FAR}:{port}" for name, port in self.node_ports.items()},
+            "BIND": f"{NEAR}:{self.node_ports[host]}",
             "DATA_DIR": str(self.directory / f"raft-{host}"),
-            "ELECTION_TIMEOUT": 3.0,  # the load starves the nodes of CPU time
+            "SECRET_KEYS": ["a key for this benchmark only, long enough to be one"],
             "PROPOSAL_TIMEOUT": 30.0,
         }
+        if "pg" in self.words:
+            raftlog["PUBLISHED_CONNECTION"] = f"host={FAR}"
+        else:
+            raftlog["ELECTION_TIMEOUT"] = 3.0  # the load starves the nodes of CPU time
         middleware = [] if {"noretry", "pg"} & set(self.words) else ["raftlog.middleware.RetryConflictsMiddleware"]
         return {"database": self.database(host), "raftlog": raftlog, "middleware": middleware}
 

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
-from django.db import OperationalError
+from django.db import OperationalError, connection
 
 import raftlog
 from benchmarks.whole_site.store.middleware import CountingMiddleware
@@ -51,12 +51,12 @@ class Worker:
         self._reasons: Counter[str] = Counter()  # the exceptions that attempts have raised
         self._is_raftlog = hasattr(settings, "RAFTLOG")
         if self._is_raftlog:
-            from raftlog.backends.transaction import BaseTransaction
+            from raftlog.backends.sqlite3.rolled_back import RolledBackTransaction
             from raftlog.client import write_lock
 
-            self._count_calls(write_lock.ClusterWriteLocks, "take", "locks")  # not locks on rows
+            self._count_calls(write_lock.ClusterWriteLocks, "take", "locks")
             # No middleware sees the retries of single statements. On PostgreSQL those are waits for a lock instead.
-            self._count_calls(BaseTransaction, "_may_try_again", "retries")
+            self._count_calls(RolledBackTransaction, "_may_try_again", "retries")
 
     def _count_calls(self, owner: Any, attribute: str, name: str) -> None:
         function = getattr(owner, attribute)
@@ -81,6 +81,7 @@ class Worker:
         """Make requests until the time `until`, and at least `least` of them."""
         requests: list[Request] = []
         self._reasons.clear()
+        connection.settings_dict["ATOMIC_REQUESTS"] = workload[0] != "pages"  # Django reads it for each request
         while (began := time.monotonic()) < until or len(requests) < least:
             method, view, query = next_request(self._rng, self._number, *workload)
             self._counts.clear()

@@ -9,6 +9,7 @@ WORKLOADS: Final = {
     "shop": "a session, a user, 14 more reads of one table each, get_or_create(), an insert and an update",
     "join": "shop, with one select_related()",
     "browse": "join, but 95 % of the requests only read",
+    "pages": "browse without ATOMIC_REQUESTS, as Django's default is",
     "wait": "shop, with --wait ms of other work between its writes and the commit",
     "home": "TPC-C's new-order and payment, with a warehouse for each process",
     "tpcc": "the same on --warehouses shared warehouses",
@@ -38,6 +39,12 @@ def next_request(rng: random.Random, process: int, workload: str, warehouses: in
             return "POST", "payment", query
         items = rng.sample(range(1, ITEMS + 1), rng.randint(5, 15))
         return "POST", "new_order", f"{query}&items={','.join(map(str, items))}"
-    more = {"join": "&join=1", "browse": "&join=1", "stale": "&join=1&stale=1", "wait": f"&wait={wait}"}
-    method = "GET" if workload in ("browse", "stale") and rng.random() < 0.95 else "POST"
+    more = {
+        "join": "&join=1",
+        "browse": "&join=1",
+        "pages": "&join=1",
+        "stale": "&join=1&stale=1",
+        "wait": f"&wait={wait}",
+    }
+    method = "GET" if workload in ("browse", "pages", "stale") and rng.random() < 0.95 else "POST"
     return method, "shop", f"product=p{rng.randint(1, PRODUCTS)}{more.get(workload, '')}"
