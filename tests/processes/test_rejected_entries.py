@@ -44,9 +44,9 @@ TABLES = {
 OWN_TABLES = {
     "sqlite": ["CREATE TRIGGER gated_session BEFORE INSERT ON raftlog_clientsession BEGIN SELECT gate(); END"],
     "postgresql": [
-        "CREATE FUNCTION gated_session() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM gate(); RETURN NEW; END'",
-        "CREATE TRIGGER gated_session BEFORE INSERT ON raftlog_clientsession "
-        "FOR EACH ROW EXECUTE FUNCTION gated_session()",
+        # A trigger would not fire in the batches that a node applies as a replica.
+        "ALTER TABLE raftlog_clientsession ADD gated boolean",
+        "ALTER TABLE raftlog_clientsession ALTER gated SET DEFAULT gate()",
     ],
 }
 REJECTION = {"sqlite": "user-defined function raised exception", "postgresql": "the gate is shut"}
