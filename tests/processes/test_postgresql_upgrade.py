@@ -51,6 +51,7 @@ def test_hosts_move_to_a_later_major_version_while_the_others_serve(tmp_path):
         assert "with a snapshot" in cluster["b"].log_file.read_text()
 
         # The page warns of this. The last host is back once it is upgraded.
+        cluster["a"].manage("raft", "transfer", "a", timeout=60)
         cluster["a"].shell(NEEDS_18)
         point_to_new_server("c")
         follow("upgrade-postgresql", cluster, on="c")
