@@ -20,9 +20,10 @@ from raftlog.client.transaction_log import InlineLog, TransactionLog
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
+from raftlog.coordinator.messages import Draw, DrawnKeys, RowName
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Draw, DrawnKeys, Outcome, RequiredSpace, RowName
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
 from raftlog.state_machine.transactions.write_set import WriteSet

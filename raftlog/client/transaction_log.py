@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftlog.client.write_lock import HeldWriteLock
-from raftlog.runtime.ports import Draw, DrawnKeys, RowName
+from raftlog.coordinator.messages import Draw, DrawnKeys, RowName
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import WriteSet
 

@@ -18,9 +18,10 @@ from raftlog.client import propose
 from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, WriteLockLost
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.consensus.entries import proposal_key
+from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, RowName
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import LONG_ENTRY, Claim, ClaimAnswer, ClaimStatus, RowName
+from raftlog.runtime.ports import LONG_ENTRY
 from raftlog.state_machine.metadata.sessions import this_program
 
 RENEWED_EVERY: Final = 0.5  # seconds
@@ -79,7 +80,7 @@ class HeldWriteLock:
 
         asked_at = clock.monotonic()
         try:
-            answer = despite_restart(ask_node, self.claim.patience)
+            answer = despite_restart(ask_node, self.claim.leader_timeout)
         except RaftlogError as error:
             return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
         if answer.status is ClaimStatus.HELD:

@@ -21,22 +21,13 @@ from raftlog.cluster.ask import connect, is_listening
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
+from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
 from raftlog.log_fields import log_fields
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import (
-    NOT_PROPOSED,
-    Claim,
-    ClaimAnswer,
-    ClaimStatus,
-    Draw,
-    DrawnKeys,
-    Outcome,
-    Proposer,
-    RequiredSpace,
-)
-from raftlog.runtime.reads import ReadDone
+from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.runtime.server import RaftServer
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
@@ -175,7 +166,7 @@ class HostProposer:
             if claim.key not in self._write_locks:  # or threads that take turns would keep other processes out
                 self._changed.wait_for(lambda: not self._gives_way or self._node is None, claim.timeout)
         try:
-            service = self._service_for(claim.key, max(claim.timeout, claim.patience / 2))
+            service = self._service_for(claim.key, max(claim.timeout, claim.leader_timeout / 2))
         except NodeUnavailable as error:
             if not str(error).startswith(OTHER_STAYS):
                 raise

@@ -17,11 +17,11 @@ from concurrent.futures import Future
 from typing import Any, Final, Generic, TypeVar
 
 from raftlog.client.answer import Answer
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
 from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
 from raftlog.node.readiness import Obstacle, obstacles_in
-from raftlog.runtime.reads import ReadDone
 from raftlog.transport.consumers import ASGIApplication, Receive, Send
 
 TIMEOUT: Final = 2.5  # seconds for a probe

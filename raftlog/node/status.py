@@ -9,11 +9,11 @@ from typing import Any
 from raftlog.consensus.configuration import Configuration, configuration_as_data
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
+from raftlog.coordinator.lock_table import LockRequest
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.peer import Peer
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
-from raftlog.runtime.write_lock_queue import Queued
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[str, Any]:
@@ -104,10 +104,10 @@ def describe_recovery(raft: Raft) -> str:
 
 def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
     """Describe the cluster's write lock, whose holder only the leader knows. The caller must hold the monitor."""
-    write_locks = state.proposals.write_locks
+    write_locks = state.coordinator.locks
     holder = write_locks.holder
 
-    def described(queued: Queued) -> dict[str, Any]:
+    def described(queued: LockRequest) -> dict[str, Any]:
         return {
             "node": queued.node_id,
             "program": queued.claim.owner,
@@ -117,7 +117,7 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
 
     return {
         "holder": described(holder) if holder else None,
-        "waiting": list(map(described, write_locks.waiting.values())),
+        "waiting": list(map(described, write_locks.waiting)),
         "held_back": sum(len(each.payloads) for each in write_locks.held_back),
     }
 

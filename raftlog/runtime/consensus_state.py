@@ -32,6 +32,11 @@ from raftlog.consensus.events import Event
 from raftlog.consensus.messages import RaftMessage
 from raftlog.consensus.raft import Raft, Ready
 from raftlog.consensus.state import Role
+from raftlog.coordinator.claims import ClaimDone
+from raftlog.coordinator.coordinator import Coordinator
+from raftlog.coordinator.keys import DrawDone
+from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, CoordinatorRequest, CoordinatorResponse, Draw
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotProposed, ProtocolViolation
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, ports
@@ -42,9 +47,6 @@ from raftlog.runtime.log_writer import LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.proposals import Proposals
-from raftlog.runtime.reads import ReadDone, Reads
-from raftlog.runtime.sequences import DrawDone, Sequences
-from raftlog.runtime.write_lock import ClaimDone, WriteLocks
 from raftlog.storage.interface import HardStateStore, LogStore
 
 logger = logging.getLogger("raftlog.consensus")
@@ -85,12 +87,10 @@ class ConsensusState(LogWriter):
         self.role_changed = monitor.condition()
         self._wall_clock = wall_clock
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
-        self.proposals = Proposals(raft, self._log_time, max_waiting_proposals)
         self.files = FileProgress(raft)
-        self.reads = Reads(raft, self.measures.reads, self.files.has)
+        self.coordinator = Coordinator(raft, wall_clock(), self.measures.reads.observe, self.files.has)
+        self.proposals = Proposals(raft, self.coordinator.locks, self._log_time, max_waiting_proposals)
         self.apply_pace = ApplyPace()
-        self.write_locks = WriteLocks(raft, self.proposals.write_locks)
-        self.sequences = Sequences(raft, wall_clock())
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
@@ -113,10 +113,8 @@ class ConsensusState(LogWriter):
                     self.step(message, now)
                 elif isinstance(message, ports.ForwardProposals):
                     deferred += self._route(self.proposals.propose_forwarded(message, now))
-                elif isinstance(message, ports.ClaimsReport):
-                    self.write_locks.receive_report(message, now)
-                elif isinstance(message, ports.DrawRequest):
-                    deferred += self._route(self.sequences.receive_request(message))
+                elif isinstance(message, CoordinatorRequest):
+                    self.coordinator.receive_request(message, now)
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
@@ -132,10 +130,8 @@ class ConsensusState(LogWriter):
             for message in messages:
                 if isinstance(message, ports.ForwardResponse):
                     deferred += self.proposals.forward_answered(message, now)
-                elif isinstance(message, ports.WriteLockHolder):
-                    self.write_locks.receive_holder(message, now)
-                elif isinstance(message, ports.DrawResponse):
-                    deferred += self.sequences.receive_response(message)
+                elif isinstance(message, CoordinatorResponse):
+                    deferred += self.coordinator.receive_response(message, now)
                 elif isinstance(message, RaftMessage):
                     self.step(message, now)
             deferred += self.settle(now, wake=(peer,))
@@ -186,41 +182,36 @@ class ConsensusState(LogWriter):
             if self.not_serving:
                 deferred: DeferredCalls = [(done, 0, self.not_serving)]
             else:
-                self.reads.request(deadline, done, now)
+                self.coordinator.reads.request(deadline, done, now)
                 deferred = self.settle(now, wake=self.peers)
         run(deferred)
 
-    def claim_write_lock(self, claim: ports.Claim, done: ClaimDone, is_busy: Callable[[], bool]) -> None:
+    def claim_write_lock(self, claim: Claim, done: ClaimDone, is_busy: Callable[[], bool]) -> None:
         """Ask for the cluster's write lock, or renew it. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
-            deferred = self.write_locks.claim(claim, done, is_busy, now) + self.settle(now)
+            deferred = self.coordinator.claims.claim(claim, done, is_busy, now) + self.settle(now)
         run(deferred)
 
     def release_write_lock(self, key: bytes) -> None:
         """Monitor: takes it."""
         with self.monitor:
-            deferred = self.write_locks.release(key) + self.settle(self.monitor.monotonic())
+            deferred = self.coordinator.claims.release(key) + self.settle(self.monitor.monotonic())
         run(deferred)
 
-    def draw_keys(self, draw: ports.Draw, timeout: float, done: DrawDone) -> None:
+    def draw_keys(self, draw: Draw, timeout: float, done: DrawDone) -> None:
         """Ask the leader for auto-increment keys. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
-            self.sequences.draw(draw, now + timeout, done)
-            deferred = self.sequences.expire(inf) if self.stopping else self.settle(now)
+            self.coordinator.allocate(draw, now + timeout, done)
+            deferred = self.coordinator.expire(inf) if self.stopping else self.settle(now)
         run(deferred)
-
-    def requests_for(self, peer: str, now: float) -> list[PeerMessage]:
-        """Return the claims and draws that are due, if `peer` leads. Send them before proposals. Monitor: held."""
-        return [*self.write_locks.take_report(peer, now), *self.sequences.take_requests(peer)]
 
     def connection_lost(self, peer: str, now: float) -> None:
         """Resend what may have been lost with the connection to `peer`. Monitor: held."""
         self.proposals.peer_lost(peer, now)
         if peer == self.raft.leader_id:
-            self.sequences.ask_again()
-            self.write_locks.report_at = -inf
+            self.coordinator.resend()
 
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
@@ -249,7 +240,7 @@ class ConsensusState(LogWriter):
 
         `wake` lists additional peers for which a message may be due.
         """
-        raft, proposals = self.raft, self.proposals
+        raft, proposals, coordinator = self.raft, self.proposals, self.coordinator
         while (ready := raft.take_ready(self.monitor.monotonic())).hard_state is not None:
             self.save_hard_state()
         last_index = raft.log.last_index
@@ -260,18 +251,16 @@ class ConsensusState(LogWriter):
         if ready.is_new_leadership:
             self._leadership_changed(now)
             wake = self.peers
-        if not self.write_locks.is_idle:
-            answers += self._move_write_locks(now)
-        if self.sequences.unsent:
-            answers += self.sequences.ask_itself()
+        if not coordinator.is_idle:
+            answers += self._coordinate(now)
         answers += proposals.refused
         proposals.refused.clear()
-        if self.reads.waiting_for_apply:
-            answers += self.reads.applied()
+        if coordinator.reads.waiting_for_apply:
+            answers += coordinator.reads.applied()
         if ready.reads:
-            answers += self.reads.confirmed(ready.reads, now)
+            answers += coordinator.reads.confirmed(ready.reads, now)
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
-            is_due = proposals.to_forward or self.sequences.unsent or self.write_locks.report_at <= now
+            is_due = proposals.to_forward or coordinator.request_at <= now
             wake = (raft.leader_id,) if is_due else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
         if raft.log.last_index > last_index:  # waiting proposals are new input for the core
@@ -280,13 +269,8 @@ class ConsensusState(LogWriter):
 
     def _leadership_changed(self, now: float) -> None:
         """Monitor: held."""
-        raft, proposals = self.raft, self.proposals
-        reporting = [peer for peer, each in self.peers.items() if each.connected and raft.role is Role.LEADER]
-        proposals.write_locks.start_over(reporting, now + raft.settings.election_timeout / 2)
-        self.write_locks.leadership_changed(now)
-        self.write_locks.report_to_itself(now)  # before its own proposals can overtake a holder
-        self.sequences.leadership_changed()
-        proposals.leadership_changed(now)
+        self.coordinator.leadership_changed([peer for peer, each in self.peers.items() if each.connected], now)
+        self.proposals.leadership_changed(now)
         self.role_changed.notify()
         self.step_down_timer_work.notify()
 
@@ -305,8 +289,8 @@ class ConsensusState(LogWriter):
             self.apply_work.notify()
         if ready.deadline < inf:
             self.commit_notice_at = ready.deadline
-        wakes_at = self.step_down_timer_work.deadline
-        if ready.deadline < wakes_at or self.proposals.retry_at < wakes_at or self.reads.retry_at < wakes_at:
+        due_at = min(ready.deadline, self.proposals.retry_at, self.coordinator.reads.retry_at)
+        if due_at < self.step_down_timer_work.deadline:
             self.step_down_timer_work.notify()  # its thread finds the later deadlines by itself
         if raft.election_deadline < self.election_timer_work.deadline:
             self.election_timer_work.notify()
@@ -318,23 +302,23 @@ class ConsensusState(LogWriter):
         count = min(raft.commit_index, raft.log.stable_index, self.files.index) - raft.last_applied
         if count <= 0:
             return inf
-        is_awaited = bool(self.proposals.waiters or self.reads.waiting_for_apply or self.write_locks.is_waiting)
+        is_awaited = bool(self.proposals.waiters) or self.coordinator.waits_for_apply
         return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
-    def _move_write_locks(self, now: float) -> DeferredCalls:
-        """Append the entries that are no longer held back, and grant the lock to the next waiter. Monitor: held."""
-        write_locks = self.write_locks
-        write_locks.report_to_itself(now)
-        responses, deferred = self.proposals.move_write_locks(now)
-        holders = write_locks.grant(now)
-        deferred += self._route(*responses, *holders)
-        for holder in holders:  # it may be owed the commit index
-            if (sender := self.peers.get(holder.recipient)) is not None:
+    def _coordinate(self, now: float) -> DeferredCalls:
+        """Append the entries that are no longer held back, and hand out locks and keys. Monitor: held."""
+        coordinator = self.coordinator
+        coordinator.ask_itself(now)
+        forwarded, deferred = self.proposals.append_held_back(now)
+        responses, answers = coordinator.respond(now)
+        deferred += self._route(*forwarded, *responses)
+        for response in responses:  # a new holder may be owed the commit index
+            if response.granted and (sender := self.peers.get(response.recipient)) is not None:
                 deferred += sender.take(now)
-        deferred += write_locks.take_ready(now)
-        if write_locks.report_at <= now and self.raft.role is Role.LEADER:  # a claim has just ended
-            deferred += self._move_write_locks(now)
-        if min(write_locks.next_deadline, self.proposals.write_locks.deadline) < self.step_down_timer_work.deadline:
+        deferred += answers
+        if coordinator.request_at <= now and self.raft.role is Role.LEADER:  # a claim has just ended
+            deferred += self._coordinate(now)
+        if coordinator.lock_deadline < self.step_down_timer_work.deadline:
             self.step_down_timer_work.notify()
         return deferred
 
@@ -348,10 +332,7 @@ class ConsensusState(LogWriter):
             raft.change_deadline,
             self.stall_deadline,
             self.proposals.next_deadline,
-            self.proposals.write_locks.deadline,
-            self.reads.next_deadline,
-            self.write_locks.next_deadline,
-            self.sequences.next_deadline,
+            self.coordinator.next_deadline,
             *[sender.next_deadline() for sender in self.peers.values()],
         )
 
@@ -359,7 +340,7 @@ class ConsensusState(LogWriter):
         """Do everything that is due. Returns the calls to make outside the monitor. Monitor: held."""
         self.watch_disk(now)
         self.raft.tick(now)
-        ended = self.proposals.expire(now) + self.reads.expire(now) + self.sequences.expire(now)
+        ended = self.proposals.expire(now) + self.coordinator.expire(now)
         return self.settle(now, wake=self.peers) + ended
 
     # The state machine thread
@@ -371,9 +352,9 @@ class ConsensusState(LogWriter):
             self.apply_pace.ended(now)
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
-            deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.reads.applied()
-            if self.write_locks.claims:
-                self.write_locks.applied(outcomes)
+            deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.coordinator.reads.applied()
+            if self.coordinator.claims.open:
+                self.coordinator.claims.applied(outcome.key for outcome in outcomes)
                 deferred += self.settle(now)
         run(deferred)
 
@@ -436,9 +417,8 @@ class ConsensusState(LogWriter):
 
     def _end_callers(self, error: type[NotProposed], text: str) -> DeferredCalls:
         """Monitor: held."""
-        ended = self.proposals.end_all(error, text) + self.reads.end_all(text) + self.sequences.expire(inf)
-        status = ports.ClaimStatus.STOPPING if self.stopping else ports.ClaimStatus.UNAVAILABLE
-        return ended + self.write_locks.stop(ports.ClaimAnswer(status, reason=text))
+        status = ClaimStatus.STOPPING if self.stopping else ClaimStatus.UNAVAILABLE
+        return self.proposals.end_all(error, text) + self.coordinator.stop(ClaimAnswer(status, reason=text))
 
     # Internals
 

@@ -89,7 +89,7 @@ class Peer:
                 self._has_more = False
                 break
         if self.peer == state.raft.leader_id:
-            messages += state.requests_for(self.peer, now)
+            messages += state.coordinator.take_requests(self.peer, now)  # a claim must precede its proposal
             if (forward := state.proposals.take_forward(self.peer)) is not None:
                 messages.append(forward)
                 self._has_more = True

@@ -6,7 +6,6 @@ MaintenanceHooks. `client` calls a Proposer, and `node` wires everything togethe
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 
@@ -14,6 +13,7 @@ import msgspec
 
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
+from raftlog.coordinator.messages import Claim, ClaimAnswer, CoordinatorRequest, CoordinatorResponse, Draw, DrawnKeys
 from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
 
@@ -40,100 +40,7 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     text: str = ""
 
 
-# The cluster's write lock (write_lock.py)
-
-# A table and the ID of one of its rows or lookup values (row_ids.py), or None for a query that depends on all rows.
-RowName = tuple[str, int | None]
-
-
-class Claim(msgspec.Struct, array_like=True, frozen=True):
-    """A caller's request for the cluster's write lock, or its renewal."""
-
-    # The session and sequence number of the entry that will end the lock.
-    key: bytes
-    # The caller's program, for display.
-    owner: str
-    # Seconds to wait for other holders, and seconds to wait for a leader or for this host to catch up.
-    timeout: float
-    patience: float
-    # A schema lock covers all entries of its session, and only a release ends it.
-    is_schema_lock: bool = False
-    # The index at which the lock was granted, or 0 until then.
-    granted_at: int = 0
-    # The rows to lock instead of the whole database, and whether each is locked exclusively (rule: row locks).
-    rows: tuple[tuple[RowName, bool], ...] = ()
-
-
-class ClaimStatus(enum.IntEnum):
-    HELD = 0
-    LOCKED = 1  # others held the lock for the whole timeout
-    LOST = 2  # it has lapsed, and others have used it or written since
-    UNAVAILABLE = 3  # there is no leader, or this host is behind or has diverged
-    STOPPING = 4  # ask again when the node has restarted
-
-
-class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
-    """`index` is the `granted_at` of a lock that is held. `reason` describes the holder or the failure."""
-
-    status: ClaimStatus
-    index: int = 0
-    reason: str = ""
-    # Whether the leader was sure to lead, so that this host has applied everything committed before the claim.
-    is_fresh: bool = False
-
-
-class ClaimsReport(Message, frozen=True, tag="lc"):
-    """All claims of the sender's callers. `sent_at` is a time of the sender's monotonic clock."""
-
-    claims: list[Claim]
-    sent_at: float
-    incarnation: str = ""  # as in ReadIndexRequest
-
-
-class WriteLockHolder(Message, frozen=True, tag="lh"):
-    """The holder as of the report that was `sent_at`. It must begin from the log up to `index`. No key: it is free."""
-
-    key: bytes
-    index: int
-    description: str
-    sent_at: float
-    is_fresh: bool  # see ClaimAnswer
-    # The index at which each claim to rows was granted, or 0 while it waits.
-    rows: dict[bytes, int] = {}
-
-
-# The leader's sequences (sequences.py)
-
-
-class Draw(msgspec.Struct, array_like=True, frozen=True):
-    """A request for `count` consecutive keys above `counter`. `epoch` rises when the table's counter is set back."""
-
-    table: str
-    count: int
-    counter: int
-    epoch: int
-
-
-class DrawnKeys(NamedTuple):
-    """The first of the keys, and the term of the leader whose sequence they come from."""
-
-    first: int
-    term: int
-
-
-class DrawRequest(Message, frozen=True, tag="dq"):
-    request_id: int
-    draw: Draw
-
-
-class DrawResponse(Message, frozen=True, tag="dr"):
-    request_id: int
-    keys: DrawnKeys
-
-
-PeerMessage = (
-    RaftMessage | ForwardProposals | ForwardResponse | ClaimsReport | WriteLockHolder | DrawRequest | DrawResponse
-)
+PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | CoordinatorRequest | CoordinatorResponse
 
 # Outcomes of proposals
 

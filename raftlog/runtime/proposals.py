@@ -23,6 +23,7 @@ import msgspec
 from raftlog.consensus.entries import FILE, KEY, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
+from raftlog.coordinator.lock_table import HOLD_LIMIT, LockTable
 from raftlog.exceptions import (
     CommandNotSupported,
     LeaderBusy,
@@ -36,7 +37,6 @@ from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
-from raftlog.runtime.write_lock_queue import HOLD_LIMIT, WriteLockQueue
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload is sent on its own
 RETRY_INTERVAL: Final = 0.05  # seconds until a refused proposal is placed again with the same leader
@@ -65,8 +65,9 @@ class Waiter:
 class Proposals:
     """All proposals of this node's callers."""
 
-    def __init__(self, raft: Raft, log_time: Callable[[float], int], max_waiting: int) -> None:
+    def __init__(self, raft: Raft, locks: LockTable, log_time: Callable[[float], int], max_waiting: int) -> None:
         self._raft = raft
+        self._locks = locks  # if this server leads, the write lock keeps some proposals from being appended
         self._log_time = log_time
         self._max_waiting = max_waiting
         # Key of a proposal without an outcome -> its caller. Changes: submit() adds, resolve() removes.
@@ -82,8 +83,6 @@ class Proposals:
         self._waiting_until: dict[float, int] = {}
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
-        # The cluster's write lock, if this server leads. It keeps some proposals from being appended.
-        self.write_locks = WriteLockQueue()
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.known_commands: KnownCommands | None = None
         # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
@@ -133,18 +132,18 @@ class Proposals:
     def propose_forwarded(self, message: ForwardProposals, now: float) -> ForwardResponse | None:
         """Append another node's proposals, if this server leads.
 
-        Returns None if the write lock holds some of them back, in which case move_write_locks() responds later.
+        Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
         """
         if unsupported := self._unsupported(message.payloads):
             text = next(iter(unsupported.values()))
             return self._forward_response(message.sender, message.request_id, 0, "unsupported", unsupported, text)
         passing, held_back = self._partition(message.payloads)
-        if held_back and not self.write_locks.has_room(held_back):
+        if held_back and not self._locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
         response = self._append_forwarded(message.sender, message.request_id, passing, now)
         if not held_back or response.reason:
             return response
-        self.write_locks.hold(held_back, message.sender, message.request_id, now)
+        self._locks.hold(held_back, message.sender, message.request_id, now)
         return None
 
     def _unsupported(self, payloads: list[bytes]) -> dict[bytes, str]:
@@ -156,11 +155,10 @@ class Proposals:
 
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the payloads that may be appended now, and those that the write lock holds back."""
-        write_locks = self.write_locks
-        if not write_locks.is_closed or self._raft.role is not Role.LEADER:
+        if not self._locks.is_closed or self._raft.role is not Role.LEADER:
             return payloads, []
-        held_back = [payload for payload in payloads if write_locks.holds_back(payload)]
-        return [payload for payload in payloads if not write_locks.holds_back(payload)], held_back
+        held_back = [payload for payload in payloads if self._locks.holds_back(payload)]
+        return [payload for payload in payloads if not self._locks.holds_back(payload)], held_back
 
     def _append_forwarded(self, peer: str, request_id: int, payloads: list[bytes], now: float) -> ForwardResponse:
         raft = self._raft
@@ -181,7 +179,7 @@ class Proposals:
         return self._forward_response(peer, request_id, first_index, reason, text=text)
 
     def _appended(self, payloads: list[bytes]) -> None:
-        self.write_locks.appended(payloads)
+        self._locks.appended(payloads)
         if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
             for peer in self._raft.progress:
                 self._raft.expect_commit(peer, self._raft.log.last_index)
@@ -194,22 +192,22 @@ class Proposals:
             raft.current_term, raft.node_id, peer, request_id, first_index, raft.leader_id, reason, list(keys), text
         )
 
-    def move_write_locks(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
+    def append_held_back(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
         """Append the payloads that are no longer held back, and refuse those that have been for too long.
 
         Returns the responses to peers and the calls for local callers.
         """
         responses: list[ForwardResponse] = []
         answered: DeferredCalls = []
-        for refused in self.write_locks.expire(now):
+        for refused in self._locks.expire(now):
             keys = [payload[KEY] for payload in refused.payloads]
-            assert self.write_locks.holder is not None
-            holder = self.write_locks.holder.describe(now)
+            assert self._locks.holder is not None
+            holder = self._locks.holder.describe(now)
             if refused.peer:
                 responses.append(self._forward_response(refused.peer, refused.request_id, 0, "locked", keys, holder))
             else:
                 answered += self._locked_out(self._unplace(keys), holder, now)
-        while (held_back := self.write_locks.take_released()) is not None:
+        while (held_back := self._locks.take_released()) is not None:
             keys = [payload[KEY] for payload in held_back.payloads]
             if held_back.peer:
                 response = self._append_forwarded(held_back.peer, held_back.request_id, held_back.payloads, now)
@@ -442,5 +440,5 @@ class Proposals:
         for payload in passing:
             self.waiters[payload[KEY]].placements += 1
         if held_back:  # the limit for waiting callers covers these too
-            self.write_locks.hold(held_back, "", 0, now)
+            self._locks.hold(held_back, "", 0, now)
         return True

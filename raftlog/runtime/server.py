@@ -20,6 +20,8 @@ from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
+from raftlog.coordinator.messages import Claim, ClaimAnswer, Draw, DrawnKeys
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import (
     InvalidEntry,
     LogCompacted,
@@ -38,7 +40,6 @@ from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import Peer
 from raftlog.runtime.ports import PeerMessage
-from raftlog.runtime.reads import ReadDone
 from raftlog.runtime.threads import NodeThread, SetStatus
 from raftlog.runtime.timers import election_timer_main, step_down_timer_main
 from raftlog.storage.interface import HardStateStore, LogStore
@@ -182,10 +183,10 @@ class RaftServer:
         """Let a holder on this host commit, because its lock would not outlast a restart. Monitor: takes it."""
         state = self.state
         deadline = state.monitor.monotonic() + timeout
-        run(state.call_locked(lambda raft, now: state.write_locks.stop(holders_too=False)))
+        run(state.call_locked(lambda raft, now: state.coordinator.claims.stop(holders_too=False)))
         with state.monitor:
             while (now := state.monitor.monotonic()) < deadline:
-                if not state.write_locks.claims:
+                if not state.coordinator.claims.open:
                     return
                 state.role_changed.wait_until(now + DRAIN_INTERVAL)
 
@@ -301,7 +302,7 @@ class RaftServer:
 
         def lose(raft: Raft, now: float) -> None:
             raft.suspect_leader(peer_id, now)
-            self.state.proposals.write_locks.node_lost(peer_id, now)
+            self.state.coordinator.locks.node_lost(peer_id, now)
 
         self.state.call_locked(lose)
 
@@ -385,17 +386,17 @@ class RaftServer:
         self._refuse_if_stopping()
         self.state.read(self.state.monitor.monotonic() + timeout, done)
 
-    def claim_write_lock(self, claim: ports.Claim) -> ports.ClaimAnswer:
+    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""
-        answer: Future[ports.ClaimAnswer] = Future()
+        answer: Future[ClaimAnswer] = Future()
         self.state.claim_write_lock(claim, answer.set_result, lambda: True)
         return answer.result()
 
     def release_write_lock(self, key: bytes) -> None:
         self.state.release_write_lock(key)
 
-    def draw_keys(self, draw: ports.Draw, timeout: float) -> ports.DrawnKeys | None:
+    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
         """See ports.Proposer. Monitor: takes it."""
-        answer: Future[ports.DrawnKeys | None] = Future()
+        answer: Future[DrawnKeys | None] = Future()
         self.state.draw_keys(draw, timeout, answer.set_result)
         return answer.result()

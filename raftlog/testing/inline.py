@@ -25,9 +25,10 @@ from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
+from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys, Outcome
+from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.state_machine.batch import Entry, Run, after_commit
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.call import find_command

@@ -29,22 +29,11 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.consensus.entries import KEY
+from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
-from raftlog.runtime.ports import (
-    LONG_ENTRY,
-    NOT_PROPOSED,
-    REFUSED,
-    UNKNOWN,
-    Claim,
-    ClaimAnswer,
-    ClaimStatus,
-    Done,
-    Draw,
-    DrawnKeys,
-    Outcome,
-)
+from raftlog.runtime.ports import LONG_ENTRY, NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome
 from raftlog.transport.client_calls import LOST, PendingRequest, Proposal, call, end, may_be_restarting, unreachable
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
@@ -233,9 +222,10 @@ class NodeClient:
     def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         """See ports.Proposer. Raises RequestFailed too."""
         name = "renew_write_lock" if claim.granted_at else "take_write_lock"
-        timeout = 2 * (claim.timeout + claim.patience) + GRACE  # the node starts over for each new leader or holder
+        # The node starts over for each new leader or holder.
+        timeout = 2 * (claim.timeout + claim.leader_timeout) + GRACE
         try:
-            answer = self.request(name, {"claim": claim}, timeout, silence=claim.patience + 2 * GRACE)
+            answer = self.request(name, {"claim": claim}, timeout, silence=claim.leader_timeout + 2 * GRACE)
         except NodeSilent as error:  # unlike a restart, this is not worth another attempt
             return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
         return msgspec.convert(answer, ClaimAnswer)

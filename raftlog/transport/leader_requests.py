@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from raftlog.consensus.entries import KEY
+from raftlog.coordinator.messages import Claim, Draw
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.ports import Claim, Draw
 from raftlog.transport.service import DeferredRequest
 
 Done = Callable[[Any], None]
@@ -40,10 +40,10 @@ class LeaderRequests:
 
     def claim(self, client: object, arguments: dict[str, Any], done: Done) -> None:
         claim = msgspec.convert(arguments["claim"], Claim)
-        if len(claim.key) != KEY.stop - KEY.start or not (claim.timeout >= 0 and claim.patience >= 0):
+        if len(claim.key) != KEY.stop - KEY.start or not (claim.timeout >= 0 and claim.leader_timeout >= 0):
             raise ValueError("a claim needs a key of 24 bytes, and times of 0 s or more. This is a bug in raftlog")
         with self._lock:
-            open_claims = self._state.write_locks.claims
+            open_claims = self._state.coordinator.claims.open
             self._keys[client] = {claim.key, *(key for key in self._keys.get(client, ()) if key in open_claims)}
         self._state.claim_write_lock(claim, done, partial(is_running, getattr(client, "pid", 0)))
 

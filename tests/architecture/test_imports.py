@@ -30,17 +30,20 @@ LAYERS: list[set[str]] = [
     {"transport"},
     {"runtime"},
     {"storage"},
+    {"coordinator"},
     {"consensus"},
     {"aliases", "conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"},
 ]
 ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
 SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}
 
+IMPURE = {
+    *("django", "channels", "websockets", "asyncio", "concurrent", "logging", "os", "pathlib", "queue"),
+    *("socket", "threading", "time"),
+}
 FORBIDDEN = {
-    "consensus": {
-        *("django", "channels", "websockets", "asyncio", "concurrent", "logging", "os", "pathlib", "queue"),
-        *("socket", "threading", "time"),
-    },
+    "consensus": IMPURE,
+    "coordinator": IMPURE,
     "storage": {"django", "channels", "websockets", "threading", "queue", "asyncio", "concurrent", "logging"},
     "runtime": {"django", "channels", "websockets"},
 }

@@ -9,7 +9,7 @@ from django.db.backends.sqlite3._functions import register
 
 from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.client.node_log import use_log
-from raftlog.runtime.ports import DrawnKeys
+from raftlog.coordinator.messages import DrawnKeys
 from raftlog.state_machine.transactions.certify import ApplyResult
 from tests.backends.conftest import contents
 

@@ -15,7 +15,7 @@ from raftlog.client import write_lock as cluster_write_locks
 from raftlog.client.exceptions import TransactionNotProposed, WriteLockLost
 from raftlog.client.node_log import log_for
 from raftlog.consensus.entries import KEY, TRANSACTION, client_header
-from raftlog.runtime.ports import ClaimAnswer, ClaimStatus
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus
 from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.client.one_node import one_node, sqlite_settings

@@ -11,13 +11,14 @@ from raftlog.client.answer import Answer
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import OPEN_SESSION, EntryBatch, Run, client_payload
 from raftlog.consensus.state import HardState
+from raftlog.coordinator.messages import Claim, ClaimStatus
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
 from raftlog.node import one_voter as host
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
 from raftlog.node.run import start_when_free
 from raftlog.runtime.log_only import LogOnlyStateMachine
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, Claim, ClaimStatus
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
 from raftlog.storage import open_storage
 from raftlog.storage.interest import Interest
 from tests.waiting import wait_until

@@ -5,6 +5,7 @@ import pytest
 
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION, client_payload
+from raftlog.coordinator.lock_table import LockTable
 from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import NOT_PROPOSED, ForwardProposals, ForwardResponse
@@ -38,7 +39,7 @@ def known_commands(raft, remembered):
 
 @pytest.fixture
 def proposals(raft, known_commands):
-    proposals = Proposals(raft, lambda now: 0, max_waiting=10)
+    proposals = Proposals(raft, LockTable(), lambda now: 0, max_waiting=10)
     proposals.known_commands = known_commands
     return proposals
 

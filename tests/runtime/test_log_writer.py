@@ -16,13 +16,14 @@ from raftlog.consensus.raft import Raft
 from raftlog.consensus.server_state import Candidacy
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
+from raftlog.coordinator.messages import Claim
 from raftlog.exceptions import DiskFull, LogCompacted, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock, snapshots
 from raftlog.runtime.apply import StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.log_sync import log_sync_main
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, Claim, NoMaintenance
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, NoMaintenance
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.runtime.scripted import ScriptedMonitor
 from tests.storage.memory import MemoryHardState, MemoryLog
@@ -288,7 +289,7 @@ def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     leader.propose([([client_payload(TRANSACTION, b"o" * 16, 1, 0, b"x")], 60.0, print)])
     assert leader.raft.log.last_index == 2
     leader.peers = {"b": Mock(take=Mock(return_value=[]))}
-    leader.write_locks.claims[b"h" * 24].deadline = 0.0  # its process has stopped renewing it
+    leader.coordinator.claims.open[b"h" * 24].deadline = 0.0  # its process has stopped renewing it
     leader.applied(1, [])
     assert leader.raft.log.last_index == 3
     assert leader.peers["b"].take.called

@@ -7,6 +7,7 @@ from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, KEY, EntryId, client_payload
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import Role
+from raftlog.coordinator.lock_table import LockTable
 from raftlog.exceptions import LeaderBusy, NodeUnavailable, NotLeader, Overloaded
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
 from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
@@ -50,7 +51,7 @@ def raft():
 
 @pytest.fixture
 def proposals(raft):
-    return Proposals(raft, lambda now: 0, max_waiting=3)
+    return Proposals(raft, LockTable(), lambda now: 0, max_waiting=3)
 
 
 def payload(sequence):

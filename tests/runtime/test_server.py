@@ -7,9 +7,10 @@ import pytest
 
 from raftlog.consensus.entries import CLIENT_KINDS
 from raftlog.consensus.state import Role
+from raftlog.coordinator.messages import Claim, ClaimStatus, Draw
 from raftlog.exceptions import DiskFull, NodeCannotApply, NodeUnavailable, StorageFailed
 from raftlog.node.status import node_status
-from raftlog.runtime import clock, ports
+from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.storage.memory import MemoryLog
@@ -310,5 +311,5 @@ def test_a_node_that_has_stopped_refuses_calls_at_once():
             server.propose(cluster.payloads(), 60.0, print)
         with pytest.raises(NodeUnavailable, match="the node is stopping"):
             server.read(60.0, print)
-        assert server.claim_write_lock(ports.Claim(b"k" * 24, "", 60.0, 60.0)).status is ports.ClaimStatus.STOPPING
-        assert server.draw_keys(ports.Draw("thing", 1, 0, 0), 60.0) is None
+        assert server.claim_write_lock(Claim(b"k" * 24, "", 60.0, 60.0)).status is ClaimStatus.STOPPING
+        assert server.draw_keys(Draw("thing", 1, 0, 0), 60.0) is None

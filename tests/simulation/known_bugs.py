@@ -14,7 +14,7 @@ from raftlog.consensus.log import RaftLog
 from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
 from raftlog.consensus.server_state import LeaderRead, ServerState
 from raftlog.consensus.state import Role
-from raftlog.runtime import reads as runtime_reads
+from raftlog.coordinator.reads import Reads
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.storage import record, recovery, scan, segment, segmented_log
 from raftlog.storage.data_directory import TEMPORARY, segment_name
@@ -371,12 +371,12 @@ def _read_joins_running_round() -> list[Patch]:
 
 @mutation("read-before-applied", "a read does not wait until its index is applied here")
 def _read_before_applied() -> list[Patch]:
-    original = runtime_reads.Reads.confirmed
+    original = Reads.confirmed
 
     def confirmed(self: Any, answers: list[tuple[int, int]], now: float) -> Any:
         return original(self, [(request_id, min(index, 1)) for request_id, index in answers], now)
 
-    return [(runtime_reads.Reads, "confirmed", confirmed)]
+    return [(Reads, "confirmed", confirmed)]
 
 
 # Applying

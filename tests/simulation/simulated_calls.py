@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
+from raftlog.coordinator.messages import CoordinatorRequest
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
-from raftlog.runtime.ports import ClaimsReport, Done, DrawRequest, ForwardProposals, PeerMessage
-from raftlog.runtime.reads import ReadDone
+from raftlog.runtime.ports import Done, ForwardProposals, PeerMessage
 from tests.simulation.safety import Violation
 from tests.simulation.simulated_state import SimulatedSender, SimulatedState
 
@@ -26,8 +27,7 @@ REQUESTS: Final = (
     ReadIndexRequest,
     TimeoutNow,
     ForwardProposals,
-    ClaimsReport,
-    DrawRequest,
+    CoordinatorRequest,
 )
 
 
@@ -88,7 +88,7 @@ class NodeCalls:
             now = state.monitor.monotonic()
             state.raft.peer_reset(peer)
             state.connection_lost(peer, now)
-            state.proposals.write_locks.node_lost(peer, now)
+            state.coordinator.locks.node_lost(peer, now)
             if state.raft.leader_id == peer:
                 state.raft.suspect_leader(peer, now)
             afterwards = state.settle(now, wake=(peer,))

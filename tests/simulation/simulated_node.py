@@ -369,7 +369,7 @@ class SimulatedNode(NodeCalls):
             send(message, waited)
         else:
             return True
-        for request in self.state.requests_for(peer, now) if self.simulation.has_write_locks else ():
+        for request in self.state.coordinator.take_requests(peer, now) if self.simulation.has_write_locks else ():
             send(request, waited)
         forward = self.state.proposals.take_forward(peer)
         if forward is not None:

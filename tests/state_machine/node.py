@@ -10,8 +10,9 @@ from django.db import connections
 from raftlog.client.node_log import log_for
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, KEY
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, DrawnKeys
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, ClaimAnswer, ClaimStatus, DrawnKeys, Outcome
+from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, Outcome
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set

@@ -17,6 +17,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload
+from raftlog.coordinator.messages import Claim, ClaimAnswer, Draw, DrawnKeys
 from raftlog.exceptions import (
     CommandFailed,
     NodeUnavailable,
@@ -250,10 +251,10 @@ class AttachedNode:
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self._nodes.client(self._nodes.pinned).read(timeout, done)
 
-    def claim_write_lock(self, claim: ports.Claim) -> ports.ClaimAnswer:
+    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
         return self._nodes.client(self._nodes.pinned).claim_write_lock(claim)
 
-    def draw_keys(self, draw: ports.Draw, timeout: float) -> ports.DrawnKeys | None:
+    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
         return self._nodes.client(self._nodes.pinned).draw_keys(draw, timeout)
 
     def release_write_lock(self, key: bytes) -> None:

@@ -13,9 +13,10 @@ from unittest.mock import patch
 import pytest
 
 from raftlog.consensus.entries import KEY
+from raftlog.coordinator.messages import Claim, ClaimStatus
 from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
 from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Claim, ClaimStatus, Outcome
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
 from raftlog.transport import client_messages
 from raftlog.transport.client import NodeClient
 from raftlog.transport.client_calls import Proposal

@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
+from raftlog.coordinator.messages import Claim
 from raftlog.exceptions import FrameRefused
-from raftlog.runtime.ports import Claim
 from raftlog.transport.client_messages import Request
 from raftlog.transport.leader_requests import LeaderRequests, is_running
 from raftlog.transport.service import MAX_REQUESTS, ClientService, Inbound
@@ -27,9 +27,11 @@ def arguments(key=ONE, timeout=1.0):
 @pytest.fixture
 def state():
     state = Mock(stopping=False)
-    state.write_locks.claims = {}
-    state.claim_write_lock.side_effect = lambda claim, done, is_busy: state.write_locks.claims.update({claim.key: 1})
-    state.release_write_lock.side_effect = state.write_locks.claims.pop
+    state.coordinator.claims.open = {}
+    state.claim_write_lock.side_effect = lambda claim, done, is_busy: state.coordinator.claims.open.update(
+        {claim.key: 1}
+    )
+    state.release_write_lock.side_effect = state.coordinator.claims.open.pop
     return state
 
 
@@ -39,16 +41,16 @@ def test_the_write_locks_of_a_process_end_with_its_last_connection(state):
         requests.claim(client, arguments(key), print)
     requests.client_gone("unknown")
     requests.client_gone("old")
-    assert list(state.write_locks.claims) == [TWO]
+    assert list(state.coordinator.claims.open) == [TWO]
     requests.client_gone("new")
-    assert not state.write_locks.claims
+    assert not state.coordinator.claims.open
 
 
 @pytest.mark.parametrize("wrong", [{"key": b"short"}, {"timeout": float("nan")}, {"timeout": -1.0}])
 def test_a_request_that_makes_no_sense_is_refused(state, wrong):
     with pytest.raises(ValueError, match="24 bytes"):
         LeaderRequests(state).claim("one", arguments(**wrong), print)
-    assert not state.write_locks.claims
+    assert not state.coordinator.claims.open
 
 
 def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock(state):

@@ -14,7 +14,7 @@ from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.entry import counter_of, first_free_key
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.runtime.ports import Draw
+from raftlog.coordinator.messages import Draw
 from raftlog.state_machine.transactions.certify import check_keys_in_order
 from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.write_set import DrawnFrom, Inserts

@@ -18,8 +18,8 @@ from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.contention import ANY_TABLE, Contention, is_contested
 from raftlog.client.write_lock import HeldWriteLock
+from raftlog.coordinator.messages import RowName
 from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import RowName
 from raftlog.state_machine.transactions.row_ids import ids_of
 
 if TYPE_CHECKING:

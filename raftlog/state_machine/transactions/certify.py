@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.runtime.ports import RowName
+from raftlog.coordinator.messages import RowName
 from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions

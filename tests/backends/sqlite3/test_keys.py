@@ -11,7 +11,7 @@ from django.db import transaction
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.retry import retry_on_conflict
-from raftlog.runtime.ports import DrawnKeys
+from raftlog.coordinator.messages import DrawnKeys
 from tests.backends.sqlite3.test_fast_insert import Leaf, Sort
 from tests.backends.test_transaction import Thing, cluster, things
 

@@ -29,8 +29,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
-from raftlog.runtime.ports import Claim, ClaimAnswer, ClaimsReport, ClaimStatus, WriteLockHolder
-from raftlog.runtime.write_lock import WriteLocks
+from raftlog.coordinator.coordinator import Coordinator
+from raftlog.coordinator.messages import (
+    Callbacks,
+    Claim,
+    ClaimAnswer,
+    ClaimStatus,
+    CoordinatorRequest,
+    CoordinatorResponse,
+)
 from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
 from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation
@@ -87,33 +94,36 @@ class Holders:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """See the reports and their answers, also those of a leader to itself."""
-        receive_report, receive_holder = WriteLocks.receive_report, WriteLocks.receive_holder
+        """See the requests and their responses, also those of a leader to itself."""
+        receive_request, receive_response = Coordinator.receive_request, Coordinator.receive_response
 
-        def report_seen(write_locks: WriteLocks, report: ClaimsReport, now: float) -> None:
-            self._report_arrived(write_locks._raft, report)
-            receive_report(write_locks, report, now)
+        def request_seen(coordinator: Coordinator, request: CoordinatorRequest, now: float) -> None:
+            self._report_arrived(coordinator._raft, request)
+            receive_request(coordinator, request, now)
 
-        def holder_seen(write_locks: WriteLocks, holder: WriteLockHolder, now: float) -> None:
-            self._answer_arrived(holder)
-            receive_holder(write_locks, holder, now)
+        def response_seen(coordinator: Coordinator, response: CoordinatorResponse, now: float) -> Callbacks:
+            self._answer_arrived(response)
+            return receive_response(coordinator, response, now)
 
-        with patched(WriteLocks, "receive_report", report_seen), patched(WriteLocks, "receive_holder", holder_seen):
+        with (
+            patched(Coordinator, "receive_request", request_seen),
+            patched(Coordinator, "receive_response", response_seen),
+        ):
             yield
 
-    def _report_arrived(self, raft: Raft, report: ClaimsReport) -> None:
+    def _report_arrived(self, raft: Raft, report: CoordinatorRequest) -> None:
         self._look()
         if report.claims:
             self._last_writes.setdefault((report.sender, report.term, report.sent_at), self._last_write(raft))
         self._note_order(self._reported_at, report.sender, report.sent_at)
 
-    def _answer_arrived(self, holder: WriteLockHolder) -> None:
+    def _answer_arrived(self, holder: CoordinatorResponse) -> None:
         self._look()
         self._note_order(self._answered_at, holder.recipient, holder.sent_at)
-        hold = self._holds.get(holder.key)
-        if hold is not None and hold.node.node_id == holder.recipient and holder.sent_at > hold.confirmed_at:
-            hold.confirmed_at = holder.sent_at
-            hold.last_write = self._last_writes.get((holder.recipient, holder.term, holder.sent_at), (0, b""))
+        for hold in filter(None, map(self._holds.get, holder.granted)):
+            if holder.sent_at > hold.confirmed_at:
+                hold.confirmed_at = holder.sent_at
+                hold.last_write = self._last_writes.get((holder.recipient, holder.term, holder.sent_at), (0, b""))
 
     def _note_order(self, newest: dict[str, float], node_id: str, sent_at: float) -> None:
         if sent_at < newest.get(node_id, -inf):

@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from msgspec.structs import replace
-
 from raftlog.consensus.entries import SCHEMA, TRANSACTION
-from raftlog.runtime import reads, sequences, write_lock, write_lock_queue
-from raftlog.runtime.ports import Claim
+from raftlog.coordinator import claims, lock_table, reads
+from raftlog.coordinator.coordinator import Coordinator
+from raftlog.coordinator.keys import Sequences
+from raftlog.coordinator.messages import Claim
 from tests.simulation.mutation import Patch, mutation, patched
 from tests.simulation.workload import configure_django
 
@@ -34,7 +34,7 @@ def _loop_reads_unconfirmed() -> list[Patch]:
 
 @mutation("grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql")
 def _grant_always_fresh() -> list[Patch]:
-    return [(write_lock.WriteLocks, "_leads", lambda self, report, now: True)]
+    return [(Coordinator, "_leads", lambda self, report, now: True)]
 
 
 @mutation("read-skips-rows", "a read waits for none of the entries that its host knows are committed", workload="sql")
@@ -55,16 +55,14 @@ def _keys_not_certified() -> list[Patch]:
 
 @mutation("sequence-counts-down", "the leader hands out unique keys in the wrong order", workload="sql")
 def _sequence_counts_down() -> list[Patch]:
-    def receive_request(self: Any, request: Any) -> Any:
-        if (response := original(self, request)) is None:
-            return None
-        first = 10_000 * response.term - next(drawn.setdefault(self, itertools.count()))
-        return replace(response, keys=response.keys._replace(first=first))
+    def allocate(self: Any, allocation: Any) -> Any:
+        keys = original(self, allocation)
+        return keys._replace(first=10_000 * keys.term - next(drawn.setdefault(self, itertools.count())))
 
     drawn: dict[Any, Any] = {}
-    original = sequences.Sequences.receive_request
+    original = Sequences._allocate
     # Certification would otherwise refuse many of them, which another check reports first.
-    return [(sequences.Sequences, "receive_request", receive_request), *_keys_not_certified()]
+    return [(Sequences, "_allocate", allocate), *_keys_not_certified()]
 
 
 # The write lock
@@ -72,18 +70,18 @@ def _sequence_counts_down() -> list[Patch]:
 
 @mutation("lapsed-lock-resumed", "a lock that has lapsed is resumed after others have written", workload="sql")
 def _lapsed_lock_resumed() -> list[Patch]:
-    def report(self: Any, node_id: str, claims: list[Claim], is_intact: Any, now: float) -> None:
+    def report(self: Any, node_id: str, listed: list[Claim], is_intact: Any, now: float) -> None:
         if self.holder is None:
             self._last_key = b""
-        original(self, node_id, claims, lambda claim: True, now)
+        original(self, node_id, listed, lambda claim: True, now)
 
-    original = write_lock_queue.WriteLockQueue.report
-    return [(write_lock_queue.WriteLockQueue, "report", report)]
+    original = lock_table.LockTable.update
+    return [(lock_table.LockTable, "update", report)]
 
 
 @mutation("commands-pass-the-lock", "the leader holds back only transactions for a lock's holder", workload="sql")
 def _commands_pass_the_lock() -> list[Patch]:
-    return [(write_lock_queue, "CHANGE_ROWS", {TRANSACTION, SCHEMA})]
+    return [(lock_table, "CHANGE_ROWS", {TRANSACTION, SCHEMA})]
 
 
 @mutation("lock-has-time-limit", "the leader does not extend the lease of a holder that reports", workload="sql")
@@ -91,10 +89,10 @@ def _lock_has_time_limit() -> list[Patch]:
     def report(self: Any, *arguments: Any) -> None:
         original(self, *arguments)
         if self.holder is not None:
-            self.holder.lease_until = self.holder.since + write_lock_queue.LEASE
+            self.holder.expires_at = self.holder.since + lock_table.LEASE
 
-    original = write_lock_queue.WriteLockQueue.report
-    return [(write_lock_queue.WriteLockQueue, "report", report)]
+    original = lock_table.LockTable.update
+    return [(lock_table.LockTable, "update", report)]
 
 
 @mutation("lock-ends-silently", "a process ignores that a renewal was refused", workload="sql")
@@ -108,19 +106,19 @@ def _lock_ends_silently() -> list[Patch]:
 @mutation("renewal-forgotten", "a second renewal replaces one that still waits for its answer", workload="sql")
 def _renewal_forgotten() -> list[Patch]:
     def claim(self: Any, claim: Claim, *arguments: Any) -> Any:
-        if claim.key in self.claims:
-            self.claims[claim.key].waiting.clear()
+        if claim.key in self.open:
+            self.open[claim.key].waiting.clear()
         return original(self, claim, *arguments)
 
-    original = write_lock.WriteLocks.claim
-    return [(write_lock.WriteLocks, "claim", claim)]
+    original = claims.Claims.claim
+    return [(claims.Claims, "claim", claim)]
 
 
 @mutation("grant-before-apply", "a holder begins before its host has applied the earlier writes", workload="sql")
 def _grant_before_apply() -> list[Patch]:
     def answer_for(self: Any, *arguments: Any) -> Any:
-        with patched(write_lock, "changes_no_rows", lambda *arguments: True):
+        with patched(claims, "changes_no_rows", lambda *arguments: True):
             return original(self, *arguments)
 
-    original = write_lock.WriteLocks._answer_for
-    return [(write_lock.WriteLocks, "_answer_for", answer_for)]
+    original = claims.Claims._answer_for
+    return [(claims.Claims, "_answer_for", answer_for)]

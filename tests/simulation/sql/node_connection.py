@@ -9,22 +9,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.session import NO_ANSWER
 from raftlog.consensus.entries import KEY
+from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.ports import (
-    NOT_PROPOSED,
-    REFUSED,
-    UNKNOWN,
-    Claim,
-    ClaimAnswer,
-    ClaimStatus,
-    Done,
-    Draw,
-    DrawnKeys,
-    Outcome,
-    not_proposed,
-)
-from raftlog.runtime.reads import ReadDone
+from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
 from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from tests.simulation.safety import Violation
 
@@ -126,11 +115,11 @@ class NodeConnection:
 
         life = self._node.lives
         try:
-            answer: ClaimAnswer = self._ask(send, claim.timeout + 2 * claim.patience, waits=False)
+            answer: ClaimAnswer = self._ask(send, claim.timeout + 2 * claim.leader_timeout, waits=False)
         except NodeUnavailable:
             node = self._node
             was_able = node.is_up and node.lives == life and max(node.paused_until, node.busy_until) < asked_at
-            if claim.granted_at and was_able and not answers and self._simulation.now > asked_at + claim.patience:
+            if claim.granted_at and was_able and not answers and self._simulation.now > asked_at + claim.leader_timeout:
                 raise Violation("renewals are answered", f"{self._client.label} has waited in vain") from None
             raise
         if claim.granted_at and answer.status is not ClaimStatus.HELD and claim.key == self._claimed:

@@ -79,8 +79,8 @@ class Hosts(Side):
         """The node that has the lock, if any, and the nodes whose requests or entries wait for it."""
         state = state_of(self._cluster, self._nodes[0])
         with state.monitor:
-            queue = state.proposals.write_locks
-            waiters = {waiting.node_id for waiting in queue.waiting.values()}
+            queue = state.coordinator.locks
+            waiters = {waiting.node_id for waiting in queue.waiting}
             waiters |= {held.peer or self._nodes[0] for held in queue.held_back}
             return {queue.holder.node_id} if queue.holder else set(), waiters
 

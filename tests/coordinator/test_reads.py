@@ -2,8 +2,8 @@
 
 import pytest
 
+from raftlog.coordinator.reads import RETRY_INTERVAL, Reads
 from raftlog.runtime.measures import Histogram
-from raftlog.runtime.reads import RETRY_INTERVAL, Reads
 
 
 class FakeRaft:
@@ -23,7 +23,7 @@ def raft():
 
 @pytest.fixture
 def reads(raft):
-    return Reads(raft, Histogram())
+    return Reads(raft, Histogram().observe, lambda index: True)
 
 
 def done(index, reason):
@@ -52,7 +52,7 @@ def test_a_read_whose_index_is_applied_in_time_is_answered(reads, raft):
 def test_the_histogram_has_the_time_from_a_read_to_its_confirmation():
     histogram = Histogram()
     raft = FakeRaft()
-    reads = Reads(raft, histogram)
+    reads = Reads(raft, histogram.observe, lambda index: True)
     reads.request(5.0, done, 1.0)
     reads.confirmed([(1, 0)], 1.5)  # index 0 is a refusal: the read is asked again
     assert sum(histogram.counts) == 0

@@ -1,6 +1,7 @@
 """The leader's sequences."""
 
-from raftlog.runtime.ports import Draw
+from raftlog.coordinator.keys import Sequences
+from raftlog.coordinator.messages import Draw
 from tests.runtime.cluster import Cluster
 
 
@@ -24,3 +25,11 @@ def test_all_nodes_draw_consecutive_keys_above_the_counter_until_it_is_set_back_
         assert keys.term > term
         cluster.wait(lambda: leader not in cluster.leaders(), "the old leader steps down")
         assert cluster.servers[leader].draw_keys(Draw("thing", 1, 0, 0), 0.05) is None
+
+
+def test_an_allocation_that_is_requested_again_gets_the_same_keys():
+    sequences, two = Sequences(term=3), Draw("thing", 2, 0, 0)
+    sequences.update("b", {1: two})
+    sequences.update("c", {1: two})
+    sequences.update("b", {1: two, 2: two})
+    assert sequences.allocated == {"b": {1: (1, 3), 2: (5, 3)}, "c": {1: (3, 3)}}

@@ -7,13 +7,14 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION
-from raftlog.runtime.ports import APPLIED, ClaimStatus, ForwardProposals, WriteLockHolder
+from raftlog.coordinator.claims import Claims
+from raftlog.coordinator.lock_table import HOLD_LIMIT, LockTable
+from raftlog.coordinator.messages import ClaimStatus, CoordinatorResponse
+from raftlog.runtime.ports import APPLIED, ForwardProposals
 from raftlog.runtime.proposals import RETRY_INTERVAL, Proposals
-from raftlog.runtime.write_lock import WriteLocks
-from raftlog.runtime.write_lock_queue import HOLD_LIMIT, WriteLockQueue
+from tests.coordinator.test_lock_table import MINE, OTHERS, claim, payload, report
 from tests.runtime.cluster import Cluster
 from tests.runtime.test_proposals import FakeRaft
-from tests.runtime.test_write_lock_queue import MINE, OTHERS, claim, payload, report
 
 HELD, LOCKED, LOST, UNAVAILABLE, STOPPING = ClaimStatus
 
@@ -27,7 +28,7 @@ def raft():
 
 @pytest.fixture
 def short_lease(monkeypatch):
-    monkeypatch.setattr("raftlog.runtime.write_lock.LEASE", 0.2)
+    monkeypatch.setattr("raftlog.coordinator.claims.LEASE", 0.2)
 
 
 # Proposals
@@ -35,12 +36,12 @@ def short_lease(monkeypatch):
 
 @pytest.fixture
 def proposals(raft):
-    return Proposals(raft, lambda now: 0, max_waiting=5)
+    return Proposals(raft, LockTable(), lambda now: 0, max_waiting=5)
 
 
 def grant(proposals):
-    report(proposals.write_locks, "b", claim(MINE))
-    proposals.write_locks.grant(1, 0.0)
+    report(proposals._locks, "b", claim(MINE))
+    proposals._locks.grant(1, 0.0)
 
 
 def forwarded(*payloads, request_id=3):
@@ -53,10 +54,10 @@ def test_entries_of_others_wait_for_the_holders_entry_and_keep_their_order(raft,
     proposals.submit([([payload(OTHERS, 1)], 9.0, print)], 0.0)
     assert proposals.propose_forwarded(forwarded(payload(OTHERS, 2)), 0.1) is None
     assert proposals.propose_forwarded(forwarded(payload(OTHERS, 3), request_id=4), 0.2) is None
-    assert proposals.move_write_locks(0.3) == ([], [])
+    assert proposals.append_held_back(0.3) == ([], [])
     assert raft.appended == []
     proposals.submit([([payload(MINE)], 9.0, print)], 0.4)
-    responses, _ = proposals.move_write_locks(0.4)
+    responses, _ = proposals.append_held_back(0.4)
     assert raft.appended == [payload(MINE), payload(OTHERS, 1), payload(OTHERS, 2), payload(OTHERS, 3)]
     assert [(answer.request_id, answer.first_index, answer.recipient) for answer in responses] == [
         (3, 3, "a"),
@@ -69,12 +70,12 @@ def test_the_holders_entry_in_a_forwarded_request_is_appended_at_once(raft, prop
     grant(proposals)
     assert proposals.propose_forwarded(forwarded(payload(OTHERS, 1), payload(MINE)), 0.1) is None
     assert raft.appended == [payload(MINE)]
-    assert proposals.move_write_locks(0.2)[0][0].keys == [payload(OTHERS, 1)[KEY]]
+    assert proposals.append_held_back(0.2)[0][0].keys == [payload(OTHERS, 1)[KEY]]
     assert raft.appended == [payload(MINE), payload(OTHERS, 1)]
 
 
 def test_forwarded_proposals_are_refused_if_too_many_are_held_back(raft, proposals, monkeypatch):
-    monkeypatch.setattr("raftlog.runtime.write_lock_queue.MAX_HELD", 1)
+    monkeypatch.setattr("raftlog.coordinator.lock_table.MAX_HELD", 1)
     raft.lead(2)
     grant(proposals)
     answer = proposals.propose_forwarded(forwarded(payload(OTHERS, 1), payload(OTHERS, 2)), 0.1)
@@ -87,7 +88,7 @@ def test_transactions_that_are_held_back_for_too_long_are_refused(raft, proposal
     grant(proposals)
     proposals.submit([([payload(OTHERS, 1)], 99.0, print)], 0.0)
     proposals.propose_forwarded(forwarded(payload(OTHERS, 2)), 0.0)
-    [answer], [(_, [outcome])] = proposals.move_write_locks(HOLD_LIMIT)
+    [answer], [(_, [outcome])] = proposals.append_held_back(HOLD_LIMIT)
     assert b"WriteLockHeld" in outcome.result
     assert b"program m (node b) has held the write lock for 0.5 s" in outcome.result
     assert raft.appended == []
@@ -95,7 +96,7 @@ def test_transactions_that_are_held_back_for_too_long_are_refused(raft, proposal
     # The node that has forwarded the proposals:
     other = FakeRaft()
     other.node_id = "a"
-    theirs = Proposals(other, lambda now: 0, max_waiting=5)
+    theirs = Proposals(other, LockTable(), lambda now: 0, max_waiting=5)
     other.follow("b", 2)
     theirs.submit([([payload(OTHERS, 1), payload(OTHERS, 2)], 9.0, print)], 0.0)
     message = theirs.take_forward("b")
@@ -108,9 +109,9 @@ def test_a_command_waits_for_the_lock_until_shortly_before_its_deadline_and_is_t
     raft.lead(2)
     grant(proposals)
     proposals.submit([([payload(OTHERS, 1, COMMAND)], 2.0, print)], 0.0)
-    assert proposals.move_write_locks(HOLD_LIMIT) == ([], [])
+    assert proposals.append_held_back(HOLD_LIMIT) == ([], [])
     assert proposals.expire(HOLD_LIMIT + RETRY_INTERVAL) == []
-    _, [(_, [outcome])] = proposals.move_write_locks(1.5)
+    _, [(_, [outcome])] = proposals.append_held_back(1.5)
     assert b"WriteLockHeld" in outcome.result
 
 
@@ -120,17 +121,14 @@ def test_a_command_waits_for_the_lock_until_shortly_before_its_deadline_and_is_t
 def test_the_time_without_a_leader_does_not_count_as_waiting_for_a_holder(raft):
     raft.follow("a", 2)
     raft.commit_index = 0
-    locks = WriteLocks(raft, WriteLockQueue())
-    locks.claim(replace(claim(MINE, timeout=5.0), patience=10.0), print, bool, 0.0)
+    locks = Claims(raft)
+    locks.claim(replace(claim(MINE, timeout=5.0), leader_timeout=10.0), print, bool, 0.0)
     raft.follow("c", 3)
     locks.leadership_changed(6.0)
-    locks.receive_holder(WriteLockHolder(3, "c", raft.node_id, claim(OTHERS).key, 1, "another", 6.0, True), 6.1)
+    locks.receive(CoordinatorResponse(3, "c", raft.node_id, {}, {}, "another", 6.0, True), 6.1)
     assert locks.take_ready(10.9) == []
     [(_, answer)] = locks.take_ready(11.0)
     assert answer.status is LOCKED
-
-
-# Claims
 
 
 @pytest.mark.parametrize(("index", "status"), [(7, HELD), (9, LOST)])
@@ -138,10 +136,10 @@ def test_a_holder_does_not_mistake_a_second_grant_for_its_own(raft, index, statu
     """A report from before the grant at entry 7 reaches the leader after the lock has lapsed."""
     raft.follow("a", 2)
     raft.commit_index = 0
-    write_locks = WriteLocks(raft, WriteLockQueue())
-    write_locks.claim(claim(MINE, granted_at=7), print, bool, 5.0)
-    write_locks.receive_holder(WriteLockHolder(2, "a", "b", claim(MINE).key, index, "", 5.0, False), 5.1)
-    [(_, answer)] = write_locks.take_ready(5.1)
+    claims = Claims(raft)
+    claims.claim(claim(MINE, granted_at=7), print, bool, 5.0)
+    claims.receive(CoordinatorResponse(2, "a", "b", {claim(MINE).key: index}, {}, "it", 5.0, False), 5.1)
+    [(_, answer)] = claims.take_ready(5.1)
     assert answer.status is status
 
 
@@ -151,17 +149,16 @@ class Behind:
     def __init__(self, raft):
         raft.follow("a", 2)
         raft.commit_index, raft.log, raft.recovery_id, raft.incarnation = 0, None, 0, ""
-        self.raft, self.locks = raft, WriteLocks(raft, WriteLockQueue())
-        self.locks.claim(replace(claim(MINE, timeout=5.0), patience=10.0), print, bool, 0.0)
+        self.raft, self.locks = raft, Claims(raft)
+        self.locks.claim(replace(claim(MINE, timeout=5.0), leader_timeout=10.0), print, bool, 0.0)
 
     def reports(self, now):
         """Whether the report at this time has the claim."""
         assert self.locks.take_ready(now) == []
-        [sent] = self.locks.take_report("a", now)
-        return bool(sent.claims)
+        return bool(self.locks.to_send(now))
 
     def grant(self, index, sent_at, now):
-        self.locks.receive_holder(WriteLockHolder(2, "a", "b", claim(MINE).key, index, "", sent_at, True), now)
+        self.locks.receive(CoordinatorResponse(2, "a", "b", {claim(MINE).key: index}, {}, "it", sent_at, True), now)
 
     def apply(self, index):
         self.raft.commit_index = self.raft.last_applied = index
@@ -174,7 +171,7 @@ def test_a_node_that_cannot_apply_gives_the_lock_back_and_asks_no_more(raft):
     assert [node.reports(now) for now in (1.0, 1.1, 5.0, 10.0)] == [True, False, False, False]
     [(_, answer)] = node.locks.take_ready(10.1)
     assert (answer.status, "has not applied entry 7" in answer.reason) == (UNAVAILABLE, True)
-    node.locks.claim(replace(claim(MINE, 2), patience=10.0), print, bool, 60.0)
+    node.locks.claim(replace(claim(MINE, 2), leader_timeout=10.0), print, bool, 60.0)
     assert not node.reports(60.0)
 
 
@@ -227,13 +224,13 @@ def propose(cluster, node_id, entry):
 
 
 def test_on_any_node_the_holder_goes_first_and_others_follow(monkeypatch):
-    monkeypatch.setattr("raftlog.runtime.write_lock_queue.HOLD_LIMIT", 60.0)
+    monkeypatch.setattr("raftlog.coordinator.lock_table.HOLD_LIMIT", 60.0)
     with Cluster(3) as cluster:
         for number, node_id in enumerate(cluster.ids, 1):
             cluster.leader()
             assert take(cluster, node_id, MINE, number)
             waiting = [propose(cluster, other, payload(OTHERS, 10 * number + n)) for n, other in enumerate(cluster.ids)]
-            queue = cluster.servers[cluster.leader()].state.proposals.write_locks
+            queue = cluster.servers[cluster.leader()].state.coordinator.locks
             cluster.wait(lambda q=queue: sum(len(h.payloads) for h in q.held_back) == 3, "all three are held back")
             mine, _ = propose(cluster, node_id, payload(MINE, number))
             assert mine.wait(20)
@@ -263,7 +260,7 @@ def test_a_waiter_gives_up_after_its_timeout_and_learns_who_holds_the_lock():
             answer = ask(cluster, node_id, claim(OTHERS, number, timeout=0.0))
             assert answer.status is LOCKED
             assert answer.reason.startswith("program m (node ")
-        queue = cluster.servers[cluster.leader()].state.proposals.write_locks
+        queue = cluster.servers[cluster.leader()].state.coordinator.locks
         cluster.wait(lambda: not queue.waiting, "the leader has heard that they gave up")
 
 
@@ -272,10 +269,10 @@ def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it
         leader, (first, second) = cluster.leader(), cluster.followers()
         mine = take(cluster, first, MINE)
         waiting = pool.submit(take, cluster, second, OTHERS)
-        cluster.wait(lambda: cluster.servers[leader].state.proposals.write_locks.waiting, "it waits")
+        cluster.wait(lambda: cluster.servers[leader].state.coordinator.locks.waiting, "it waits")
         cluster.servers[leader].state.call_locked(lambda raft, now: raft.transfer_leadership(second, now))
         cluster.leader(among=[second])
-        cluster.wait(lambda: cluster.servers[second].state.proposals.write_locks.holder, "a holder")
+        cluster.wait(lambda: cluster.servers[second].state.coordinator.locks.holder, "a holder")
         assert ask(cluster, first, mine).status is HELD
         assert not waiting.done()
         [outcome] = cluster.propose(first, [payload(MINE)])
@@ -305,14 +302,14 @@ def test_every_renewal_that_waits_is_answered_when_the_lock_is_released():
 
 
 def test_a_holder_that_is_cut_off_loses_its_lock_and_is_told(monkeypatch):
-    monkeypatch.setattr("raftlog.runtime.write_lock_queue.LEASE", 0.5)
-    monkeypatch.setattr("raftlog.runtime.write_lock.CONFIRMED_FOR", 0.4)
+    monkeypatch.setattr("raftlog.coordinator.lock_table.LEASE", 0.5)
+    monkeypatch.setattr("raftlog.coordinator.claims.CONFIRMED_FOR", 0.4)
     with Cluster(3) as cluster:
         first, second = cluster.followers()
         mine = take(cluster, first, MINE)
         cluster.isolate(first)
         take(cluster, second, OTHERS)
-        assert ask(cluster, first, replace(mine, patience=0.05)).status is UNAVAILABLE
+        assert ask(cluster, first, replace(mine, leader_timeout=0.05)).status is UNAVAILABLE
         cluster.network.cut([])
         assert ask(cluster, first, mine).status is LOST
 
@@ -325,7 +322,7 @@ def test_a_lock_that_is_not_renewed_lapses_and_resumes_unless_another_has_writte
 
         def renew_and_lapse(claimed):
             state.claim_write_lock(claimed, answers.append, lambda: False)
-            cluster.wait(lambda: not state.write_locks.claims, "the claim has ended")
+            cluster.wait(lambda: not state.coordinator.claims.open, "the claim has ended")
             return answers.pop()
 
         mine = claim(MINE, granted_at=renew_and_lapse(claim(MINE)).index)

@@ -2,8 +2,6 @@
 
 A read completes when this host's database has the rows and files of the index that the leader confirmed, or fails at
 its deadline. Until then, it is retried if the leader was lost or could not confirm its leadership.
-
-Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
 
 from __future__ import annotations
@@ -15,9 +13,8 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from raftlog.consensus.raft import Raft
-from raftlog.runtime.deferred import DeferredCalls
-from raftlog.runtime.measures import Histogram
-from raftlog.runtime.visibility import changes_no_rows
+from raftlog.coordinator.messages import Callbacks
+from raftlog.coordinator.visibility import changes_no_rows
 
 # Called with the confirmed index and "", or with 0 and the reason why there is none.
 # The client adds the remedy to the reason (client/read_rounds.py).
@@ -33,12 +30,12 @@ class _Read(NamedTuple):
 
 
 class Reads:
-    """All linearizable reads that wait on this node. `histogram` counts how long their confirmation takes."""
+    """All linearizable reads that wait on this node. `observe` gets the seconds that each confirmation took."""
 
-    def __init__(self, raft: Raft, histogram: Histogram, has_files: Callable[[int], bool] = lambda _: True) -> None:
+    def __init__(self, raft: Raft, observe: Callable[[float], None], has_files: Callable[[int], bool]) -> None:
         self._has_files = has_files
         self._raft = raft
-        self._histogram = histogram
+        self._observe = observe
         self._next_id = 1
         # Request id -> a read that the leader has not answered yet.
         self._asked: dict[int, _Read] = {}
@@ -57,9 +54,9 @@ class Reads:
         self._asked[request_id] = read
         self._raft.request_read(request_id, now)
 
-    def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> DeferredCalls:
+    def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> Callbacks:
         """Process Ready.reads: complete each read, or queue it for its index or for a retry."""
-        ready: DeferredCalls = []
+        ready: Callbacks = []
         for request_id, read_index in reads:
             read = self._asked.pop(request_id, None)
             if read is None:
@@ -68,16 +65,16 @@ class Reads:
                 self._retry.append(read)
                 self.retry_at = min(self.retry_at, now + RETRY_INTERVAL)
                 continue
-            self._histogram.observe(now - read.came_at)
+            self._observe(now - read.came_at)
             if self._has_rows_of(read_index):
                 ready.append((read.done, read_index, ""))
             else:
                 heapq.heappush(self.waiting_for_apply, (read_index, request_id, read))
         return ready
 
-    def applied(self) -> DeferredCalls:
+    def applied(self) -> Callbacks:
         """Complete the reads whose rows are now in the database. Call it when the commit index advances, too."""
-        ready: DeferredCalls = []
+        ready: Callbacks = []
         while self.waiting_for_apply and self._has_rows_of(self.waiting_for_apply[0][0]):
             read_index, _, read = heapq.heappop(self.waiting_for_apply)
             ready.append((read.done, read_index, ""))
@@ -95,9 +92,9 @@ class Reads:
         reads = [*self._asked.values(), *map(itemgetter(2), self.waiting_for_apply)]
         return min([self.retry_at, *[read.deadline for read in reads]])
 
-    def expire(self, now: float) -> DeferredCalls:
+    def expire(self, now: float) -> Callbacks:
         """Retry the refused reads, and fail those whose deadline has passed."""
-        ended: DeferredCalls = []
+        ended: Callbacks = []
         for request_id in [i for i, read in self._asked.items() if read.deadline <= now]:
             ended.append((self._asked.pop(request_id).done, 0, "no leader confirmed its leadership in time"))
         late = [waiting for waiting in self.waiting_for_apply if waiting[2].deadline <= now]
@@ -118,7 +115,7 @@ class Reads:
                     self._ask(read, now)
         return ended
 
-    def end_all(self, reason: str) -> DeferredCalls:
+    def end_all(self, reason: str) -> Callbacks:
         """Fail every pending read, because the node is shutting down or has stopped serving."""
         waiting = [read for _, _, read in self.waiting_for_apply]
         done = [read.done for read in [*self._asked.values(), *self._retry, *waiting]]
