@@ -46,6 +46,7 @@ nav:
       - Wagtail: howto/wagtail.md
       - Testing: howto/testing.md
       - Monitoring: howto/watching.md
+      - Slow requests: howto/slow-requests.md
       - Deployment: howto/deploy.md
       - Load balancers: howto/load-balancer.md
       - Operations: operations.md

@@ -21,6 +21,7 @@ from raftlog.client.exceptions import (
     too_large,
 )
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.waits import count_conflict
 from raftlog.exceptions import NotProposed, WriteLockHeld
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
@@ -223,6 +224,7 @@ class BaseTransaction(ABC):
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
+            count_conflict(table for table, _ in apply_result.rows)
             effects.note_conflict()
         return conflict(apply_result)
 

@@ -13,6 +13,7 @@ import os
 import threading
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import request_finished, request_started
@@ -28,15 +29,20 @@ _newest_at = -math.inf  # when the newest request of this process began, in mono
 class _Request:
     """Holds the shared lock if it can be had at once, because a request must never wait or fail for it."""
 
-    __slots__ = ("_descriptor",)
+    __slots__ = ("_descriptor", "_method", "_path")
 
-    def __init__(self) -> None:
+    def __init__(self, method: str, path: bytes) -> None:
+        self._method, self._path = method, path
         self._descriptor = -1
         try:
             self._descriptor = os.open(_path(), os.O_RDONLY)
             fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except (OSError, ImproperlyConfigured):
             pass
+
+    def __str__(self) -> str:
+        """The query string is omitted, as it may hold secrets. Quoting keeps control characters out of the logs."""
+        return f"{quote(self._method[:10], errors='replace')} {quote(self._path[:100])}"
 
     def unlock(self) -> None:
         """Closing the file is not enough if the view has forked, because the child shares the lock."""
@@ -58,14 +64,24 @@ def _path() -> Path:
     return load_settings().data_dir.absolute() / REQUESTS
 
 
-def _begin(**_: Any) -> None:
+def _begin(environ: Any = None, scope: Any = None, **_: Any) -> None:
     global _newest_at
-    _this_thread.request, _newest_at = _Request(), clock.monotonic()
+    if scope:
+        request = _Request(scope.get("method", ""), scope.get("path", "").encode(errors="replace"))
+    else:
+        environ = environ or {}
+        request = _Request(environ.get("REQUEST_METHOD", ""), environ.get("PATH_INFO", "").encode("latin-1", "replace"))
+    _this_thread.request, _newest_at = request, clock.monotonic()
 
 
 def _end(**_: Any) -> None:
     if request := vars(_this_thread).pop("request", None):
         request.unlock()
+
+
+def current_request() -> object:
+    """Return the request that this thread serves, or None. As a string, it is the method and the path."""
+    return getattr(_this_thread, "request", None)
 
 
 def newest_request_at() -> float:

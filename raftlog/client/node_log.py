@@ -17,6 +17,7 @@ from raftlog.client.exceptions import (
 from raftlog.client.read_rounds import confirm, current_rounds
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import InlineLog, TransactionLog
+from raftlog.client.waits import Wait, WaitEvent
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
@@ -93,7 +94,7 @@ class NodeLog:
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         reason = f"no leader has answered after {self.timeout:g} s"
         try:
-            with self._drawing:
+            with Wait(WaitEvent.KEYS), self._drawing:
                 keys = propose.current_session().proposer.draw_keys(draw, self.timeout)
         except RaftlogError as error:
             keys, reason = None, str(error)
@@ -108,7 +109,8 @@ class NodeLog:
     def make_database(self, path: str) -> None:
         try:
             # The node creates and fills the file before it applies an entry, so any entry will do.
-            ClientSession(propose.current_session().proposer).open(self.timeout)
+            with Wait(WaitEvent.NODE):
+                ClientSession(propose.current_session().proposer).open(self.timeout)
         except NotProposed as error:
             why = (
                 str(error)

@@ -21,6 +21,7 @@ from django.dispatch import receiver
 from raftlog.client import effects
 from raftlog.client.answer import Answer
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
+from raftlog.client.waits import Wait, WaitEvent
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import InsideTransaction, NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
@@ -174,7 +175,8 @@ def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
 def missing_space(space: RequiredSpace) -> str:
     """Return why this host or a majority has no room, or "" (rule: disk space). Raises NotProposed."""
     try:
-        return str(getattr(current_session().proposer, "check_space", lambda space: "")(space))
+        with Wait(WaitEvent.NODE):
+            return str(getattr(current_session().proposer, "check_space", lambda space: "")(space))
     except RequestFailed as error:
         raise NodeUnavailable(f"the free disk space could not be checked: {error.text}") from error
 
@@ -218,8 +220,9 @@ class EntryProposal:
     def propose(self) -> Outcome:
         """Block until the outcome is known, or return UNKNOWN on timeout. Raises NotProposed."""
         for _ in range(2):  # a second time if the session has expired
-            pending = self._submit()
-            outcome = self._wait(pending) or pending.session.give_up(pending)
+            with Wait(WaitEvent.COMMIT):
+                pending = self._submit()
+                outcome = self._wait(pending) or pending.session.give_up(pending)
             if not _has_expired(pending.session, outcome):
                 break
         return outcome
@@ -315,7 +318,7 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
     entry = _entry(command, arguments, **options)
-    with effects.proposing():
+    with effects.proposing(), Wait(WaitEvent.COMMIT):
         return value_of(entry.propose_again(proposal_id) if proposal_id else entry.propose())
 
 
@@ -324,7 +327,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     if _process.inline is not None:  # it uses the connection, which belongs to the thread of synchronous code
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     entry = _entry(command, arguments, **options)
-    with effects.proposing(), forks.using_node:
+    with effects.proposing(), forks.using_node, Wait(WaitEvent.COMMIT):
         return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
 
 

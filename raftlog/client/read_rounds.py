@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.client import effects, propose
 from raftlog.client.answer import Answer
 from raftlog.client.exceptions import ReadNotConfirmed, TooStale
+from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import LONG_ENTRY, Proposer
@@ -67,14 +68,16 @@ class ReadRounds:
 
     def wait(self, timeout: float) -> Confirmed:
         """Like ask(), but wait for the answer. Raises ReadNotConfirmed."""
-        return _result(self.ask(timeout).wait(timeout + REASON_GRACE), timeout)
+        with Wait(WaitEvent.READ_INDEX):
+            return _result(self.ask(timeout).wait(timeout + REASON_GRACE), timeout)
 
     async def wait_async(self, timeout: float) -> Confirmed:
         """Asynchronous version of wait()."""
         request, is_to_send = self._join(timeout)
         if is_to_send:  # in a thread: sending may have to connect, which takes seconds if the node hangs
             asyncio.get_running_loop().run_in_executor(None, self._send, request)
-        return _result(await request.wait_async(timeout + REASON_GRACE), timeout)
+        with Wait(WaitEvent.READ_INDEX):
+            return _result(await request.wait_async(timeout + REASON_GRACE), timeout)
 
     def confirm(self, max_age: float, timeout: float) -> Confirmed:
         """Return a recent() answer, or wait() for a new one."""

@@ -23,6 +23,7 @@ from raftlog.client import propose
 from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.node_log import log_for
 from raftlog.client.read_rounds import Confirmed, current_rounds, not_confirmed
+from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import InsideTransaction
 from raftlog.runtime import clock, forks, staleness
 from raftlog.state_machine.commands.context import is_applying
@@ -86,7 +87,8 @@ def see(alias: str, index: int, deadline: float, what: str) -> None:
                 "The local node may be lagging or down, or the connection may have an unfinished query (.iterator()) "
                 "or point to a different database than the node's"
             )
-        clock.sleep(min(pause, max(deadline - clock.monotonic(), 0)))
+        with Wait(WaitEvent.APPLY):
+            clock.sleep(min(pause, max(deadline - clock.monotonic(), 0)))
         pause = min(2 * pause, LAST_PAUSE)
 
 

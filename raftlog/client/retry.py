@@ -20,6 +20,7 @@ from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects, Restart, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
+from raftlog.client.waits import count_retry
 from raftlog.runtime import clock
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
@@ -103,6 +104,7 @@ def refuse_inside_atomic(name: str) -> None:
 
 def pause(attempt: int) -> None:
     """Back off before the next attempt, so that two conflicting transactions do not collide again immediately."""
+    count_retry()
     longest = min(FIRST_PAUSE * 2**attempt, LAST_PAUSE)
     clock.sleep(longest * random.SystemRandom().random())
 

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from raftlog.client import effects, propose
+from raftlog.client.waits import Wait, WaitEvent
 from raftlog.consensus.entries import FILE
 from raftlog.exceptions import NotProposed, OutcomeUnknown, ProposalError
 from raftlog.runtime import forks
@@ -32,8 +33,9 @@ def _propose(change: FileChange) -> Outcome:
     try:
         # The session is not opened, which would wait for the database. The catalog tracks its sequence numbers.
         session, timeout = propose.current_session(), propose.limits().timeout
-        pending = session.submit(encode_change(change), timeout, FILE)
-        outcome = session.wait(pending, pending.sequence, timeout, is_patient=True) or session.give_up(pending)
+        with Wait(WaitEvent.FILES):
+            pending = session.submit(encode_change(change), timeout, FILE)
+            outcome = session.wait(pending, pending.sequence, timeout, is_patient=True) or session.give_up(pending)
         destroys = change.action == "delete" or (change.action == "save" and change.overwrite)
         if destroys and outcome.status in (APPLIED, UNKNOWN):
             effects.note_destroyed_file()

@@ -17,12 +17,12 @@ from msgspec.structs import replace
 from raftlog.client import propose
 from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, WriteLockLost
 from raftlog.client.session import ANSWER_GRACE, ClientSession
+from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.consensus.entries import proposal_key
 from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, RowName
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import LONG_ENTRY
-from raftlog.state_machine.metadata.sessions import this_program
 
 RENEWED_EVERY: Final = 0.5  # seconds
 TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait for the next one
@@ -110,7 +110,8 @@ class HeldWriteLock:
     def check(self) -> None:
         """Raise WriteLockLost unless the lock is still held. This waits for the node if a renewal is overdue."""
         if not self.loss and clock.monotonic() - self._renewed_at > TRUSTED_FOR:
-            self.renew()
+            with Wait(WaitEvent.LEADER):
+                self.renew()
         if self.loss:
             raise lost(self.loss)
 
@@ -152,7 +153,6 @@ class ClusterWriteLocks:
         forks.using_node.stoppers.append(self._stop_renewer)
 
     def _start_over(self) -> None:
-        self._program = this_program()
         # Protects the fields below.
         self._lock = threading.Lock()
         # Each lock -> its user. A connection that is dropped without being closed must not keep its lock.
@@ -169,12 +169,14 @@ class ClusterWriteLocks:
 
     def take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
         """See TransactionLog.take_write_lock()."""
-        return self._take(user, timeout, patience, **kind)
+        with Wait(WaitEvent.LOCK):
+            return self._take(user, timeout, patience, **kind)
 
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         """See TransactionLog.lock_rows()."""
         try:
-            return self._take(user, timeout, timeout, rows=rows)
+            with Wait(WaitEvent.LOCK, *{table for (table, _), _ in rows}):
+                return self._take(user, timeout, timeout, rows=rows)
         except (DatabaseLocked, TransactionNotProposed):
             return None
 
@@ -185,7 +187,7 @@ class ClusterWriteLocks:
         try:
             session = propose.lasting_session()
             sequence = session.reserve()
-            claim = Claim(proposal_key(session.session_id, sequence), self._program, timeout, patience, **kind)
+            claim = Claim(proposal_key(session.session_id, sequence), owner(), timeout, patience, **kind)
             held = HeldWriteLock(session, sequence, claim)
             if claim.is_schema_lock:  # it must not keep other proposals unacknowledged
                 session.forget(sequence)

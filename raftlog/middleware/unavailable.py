@@ -18,6 +18,7 @@ from django.utils.html import format_html
 from django.utils.translation import get_language
 from django.utils.translation import gettext as _
 
+from raftlog.client import waits
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import DatabaseMissing, ReadNotConfirmed
 from raftlog.client.retry import writes_watched
@@ -52,6 +53,8 @@ class ServiceUnavailableMiddleware:
     The response has `Retry-After`, so that a load balancer can send the request to another host, and uses your
     `503.html` template if there is one. Put the middleware first in `MIDDLEWARE`, so that it also covers the others.
 
+    When `DEBUG` is on, each response gets a `Server-Timing` header with the time that its request spent waiting.
+
     It is synchronous, because it uses the same database connections as the views.
     """
 
@@ -59,11 +62,14 @@ class ServiceUnavailableMiddleware:
         self.get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponse:
-        with Effects(can_restart=False) as effects, writes_watched(effects):
+        with Effects(can_restart=False) as effects, writes_watched(effects), waits.timed() as seconds:
             request.raftlog_effects = effects  # type: ignore[attr-defined]
             response = self.respond(request)
         if effects.failure is not None and is_unavailable(effects.failure) and is_due_to_failure(request, response):
-            return unavailable(request, effects.failure, effects)
+            response = unavailable(request, effects.failure, effects)
+        if settings.DEBUG and seconds:
+            timings = [f"raftlog-{event};dur={1000 * total:.1f}" for event, total in seconds.items()]
+            response["Server-Timing"] = ", ".join(filter(None, [response.get("Server-Timing"), *timings]))
         return response
 
     def respond(self, request: HttpRequest) -> HttpResponse:

@@ -6,6 +6,7 @@ import atexit
 import threading
 
 from raftlog.client.this_process import current_node
+from raftlog.client.waits import reporter
 from raftlog.conf import load_settings
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
@@ -21,13 +22,21 @@ def local_proposer() -> Proposer:
     global _host
     current: Node | None = current_node()
     if current is not None:
+        reporter.has_node, reporter.send = (lambda: True), lambda report: current.activity.receive({"report": report})
         return current.service
     with _guard:
         if _host is None:
             _host = HostProposer(load_settings())
+            reporter.has_node, reporter.send = _host.has_raft_run, _host.report_waits
             atexit.register(_host.leave)
+            atexit.register(_report_at_exit)
             forks.using_node.stoppers.append(_host.stop_threads)
         return _host
+
+
+def _report_at_exit() -> None:
+    if _host is not None and _host.has_raft_run() and not _host.may_block():
+        reporter.report()
 
 
 def _before_fork() -> None:

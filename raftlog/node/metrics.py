@@ -1,6 +1,6 @@
 """Exposes a node's status and measurements as Prometheus metrics. docs/reference/metrics.md lists every name.
 
-Metrics are built on request from existing counters, so nothing is counted twice and nothing is pushed.
+Metrics are built on request from existing counters, so nothing is counted twice.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from prometheus_client.core import (
     StateSetMetricFamily,
 )
 
+from raftlog.node.activity import ActivityMonitor
 from raftlog.runtime.measures import BUCKETS
 from raftlog.snapshots.tally import OUTCOMES
 
@@ -59,9 +60,12 @@ _STAGES: Final = {
 }
 
 
-def exposition(status: Data, report: Data, stages: Data, counts: Mapping[str, int], refusals: Refused) -> str:
+def exposition(
+    status: Data, report: Data, stages: Data, counts: Mapping[str, int], refusals: Refused, activity: ActivityMonitor
+) -> str:
     """Return the text that Prometheus scrapes. `report` covers the whole cluster (cluster/status.py). Thread-safe."""
-    collected = [*_of_node(status), *_histograms(stages), *_counters(status, counts, refusals), *of_cluster(report)]
+    collected = [*_of_node(status), _of_stages(stages), *_counters(status, counts, refusals), *of_cluster(report)]
+    collected += _of_applications(activity)
     return generate_latest(cast(CollectorRegistry, SimpleNamespace(collect=lambda: collected))).decode()
 
 
@@ -128,13 +132,24 @@ def _members(status: Data) -> Iterator[Metric]:
         yield _gauges(name, text, ["peer"], {peer: each[key] for peer, each in peers.items()})
 
 
-def _histograms(stages: Data) -> Iterator[Metric]:
-    text = "; ".join(f"{stage}: {description}" for stage, description in _STAGES.items())
-    family = HistogramMetricFamily("raftlog_stage_seconds", f"Time of each stage ({text}).", labels=["stage"])
-    for stage, data in stages.items():
+def _histograms(name: str, text: str, label: str, histograms: Data) -> Metric:
+    family = HistogramMetricFamily(name, text, labels=[label])
+    for key, data in histograms.items():
         buckets = list(zip([*map(str, BUCKETS), "+Inf"], accumulate(data["counts"]), strict=True))
-        family.add_metric([stage], buckets, data["total"])
-    yield family
+        family.add_metric([key], buckets, data["total"])
+    return family
+
+
+def _of_stages(stages: Data) -> Metric:
+    text = "; ".join(f"{stage}: {description}" for stage, description in _STAGES.items())
+    return _histograms("raftlog_stage_seconds", f"Time of each stage ({text}).", "stage", stages)
+
+
+def _of_applications(activity: ActivityMonitor) -> Iterator[Metric]:
+    waits = {event.value: histogram.as_data() for event, histogram in activity.histograms.items()}
+    yield _histograms("raftlog_wait_seconds", "Waits of this host's application processes.", "event", waits)
+    yield _counts("raftlog_conflicts", "Transactions that have conflicted.", ["table"], dict(activity.conflicts))
+    yield _counts("raftlog_retries", "Retries after a conflict.", ["table"], dict(activity.retries))
 
 
 def _counters(status: Data, counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:

@@ -34,6 +34,7 @@ from raftlog.fingerprints.digest import Digests
 from raftlog.fingerprints.scan import Scanner
 from raftlog.log_fields import log_fields
 from raftlog.node import markers
+from raftlog.node.activity import ActivityMonitor
 from raftlog.node.disk_space import DiskSpace
 from raftlog.node.features import Features
 from raftlog.node.files import Files
@@ -95,9 +96,10 @@ class Node:
         keeps_backups: bool = False,
     ) -> None:
         self.settings = settings
-        # These four, and `_storage`, do not exist until start() sets them.
+        # These five, and `_storage`, do not exist until start() sets them.
         self.service: RaftServer
         self.readiness: Readiness
+        self.activity: ActivityMonitor
         self.identity: Identity
         # Maps the index of an applied entry to its LogBase, according to this node's log.
         self.describe: Callable[[int], LogBase]
@@ -323,7 +325,8 @@ class Node:
         )
         self.describe = partial(describe_applied, service.state, storage.log)
         self.readiness = Readiness(settings, service)
-        self.components += [self.readiness, *self._make_components(service, storage, machine)]
+        self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
+        self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 
     def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
+from raftlog.client.waits import Causes, ProcessReport, WaitEvent
 from raftlog.cluster.ask import connect, is_listening
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
@@ -25,6 +26,7 @@ from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, 
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
 from raftlog.log_fields import log_fields
+from raftlog.node.activity import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
@@ -33,6 +35,7 @@ from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
 from raftlog.storage.markers import ALONE, SEVERAL_VOTERS, is_marked
 from raftlog.transport.client import NodeClient
+from raftlog.transport.client_messages import RequestFailed
 
 logger = logging.getLogger("raftlog.node")
 
@@ -197,6 +200,19 @@ class HostProposer:
     def note_upload(self, upload: int, state: str) -> None:
         """See ports.Proposer. A node in this process would end together with the upload, so only `raft run` is told."""
         self._client.tell("note_upload", {"upload": upload, "state": state})
+
+    def has_raft_run(self) -> bool:
+        """Return whether the node is a process of its own. Otherwise nobody can ask for its metrics or activity."""
+        return not self._client.may_block() or not self.is_alone()
+
+    def report_waits(self, report: ProcessReport) -> Causes:
+        """See waits.Reporter."""
+        try:
+            return msgspec.convert(self._client.request(REPORT_REQUEST, {"report": report}, REPORT_TIMEOUT), Causes)
+        except (NodeUnavailable, RequestFailed):
+            waits = [each for each in report.activities if each.event not in (None, WaitEvent.PRIMARY)]
+            is_down = self._client.may_block()
+            return {each.id: (WaitEvent.NODE if is_down else each.event, NOT_ANSWERING) for each in waits if each.event}
 
     def _service_for(self, use: object, timeout: float) -> Proposer:
         """Return `raft run`, or else the node in this process, which stays until `use` is over. Blocks.

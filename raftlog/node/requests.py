@@ -64,7 +64,8 @@ class NodeRequests:
     @request("metrics")
     def metrics(self, arguments: dict[str, Any]) -> str:
         stages = self._state.measures.as_data()
-        return exposition(self.status({}), self.report(), stages, self._node.counts(), self._node.refusals.as_data())
+        node = self._node
+        return exposition(self.status({}), self.report(), stages, node.counts(), node.refusals.as_data(), node.activity)
 
     def report(self) -> dict[str, Any]:
         """Report on all members (cluster/status.py). Takes up to twice PEER_TIMEOUT if one does not respond."""

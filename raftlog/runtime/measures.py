@@ -25,10 +25,12 @@ class Histogram:
     def __init__(self) -> None:
         self.counts = [0] * (len(BUCKETS) + 1)
         self.total = 0.0  # the sum of all seconds in `counts`
+        self.latest = 0.0  # seconds
 
     def observe(self, seconds: float, count: int = 1) -> None:
         self.counts[bisect_left(BUCKETS, seconds)] += count
         self.total += seconds * count
+        self.latest = seconds
 
     def as_data(self) -> dict[str, Any]:
         return {"counts": list(self.counts), "count": sum(self.counts), "total": self.total}
@@ -55,6 +57,10 @@ class StageTimer:
             last, began = pending.popleft()
             self.histogram.observe(now - began, max(last - self._counted_to, 1))
             self._counted_to = max(self._counted_to, last)
+
+    def longest(self, now: float) -> float:
+        """Return the seconds for which the oldest entry in this stage has been there."""
+        return now - self._pending[0][1] if self._pending else 0.0
 
     def forget(self) -> None:
         """Discard the pending times after losing leadership, because other entries may take those indices."""

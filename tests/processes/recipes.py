@@ -26,9 +26,9 @@ LINE = re.compile(r"([a-z])\$ (?:manage\.py (.*)|(systemctl (?:stop|start|restar
 TIMEOUT = 120
 
 
-def steps(name: str) -> list[tuple[str, list[str]]]:
+def steps(name: str, page: Path = PAGE) -> list[tuple[str, list[str]]]:
     """(node id, arguments of manage.py, or systemctl and its own) of each line."""
-    (text,) = [text for found, text in RECIPE.findall(PAGE.read_text()) if found == name]
+    (text,) = [text for found, text in RECIPE.findall(page.read_text()) if found == name]
     matches = [LINE.fullmatch(line) for line in text.splitlines()]
     assert matches
     assert all(matches), text

@@ -26,6 +26,7 @@ from raftlog.backends.postgresql.capture import Capture
 from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.setup import READ_ONLY, start_session
 from raftlog.backends.postgresql.table_schema import Catalog, Schema
+from raftlog.client.waits import Wait, WaitEvent
 from raftlog.runtime import clock, forks
 
 WATCH_INTERVAL: Final = 0.5  # seconds
@@ -54,7 +55,10 @@ class WatchedConnection(psycopg.Connection[Any]):
     watch: Callable[[], None] | None = None
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
-        return super().wait(gen if self.watch is None else self._watched(gen, self.watch), *arguments, **keywords)
+        if self.watch is None:
+            return super().wait(gen, *arguments, **keywords)
+        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid)):
+            return super().wait(self._watched(gen, self.watch), *arguments, **keywords)
 
     def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
         due, ready = clock.monotonic() + WATCH_INTERVAL, None

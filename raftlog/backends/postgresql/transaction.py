@@ -40,6 +40,7 @@ from raftlog.client.exceptions import (
     retry_error,
 )
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.metadata.changes import Gatherer
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -103,6 +104,7 @@ class Transaction(BaseTransaction):
         self.state, self._death = State.IDLE, None
         self._begun = Begun(self.local, 0, 0, None, can_prepare=False)
         self._is_proposed = self._is_applied = False  # whether its entry was sent, and this host has applied it
+        self._activity: Wait | None = None  # tells those who wait for its locks whose they are
         self._gid = ""  # once the commit has inserted its marker
         self.session: Session = self.local  # where statements run
         self.altered: Altering | None = None  # from the first schema statement on
@@ -143,6 +145,7 @@ class Transaction(BaseTransaction):
                     self.applier.on_error(error)  # type: ignore[arg-type]
                 elif isinstance(error, errors.SerializationFailure):
                     effects.note_conflict()
+                    count_conflict()
                     raise retry_error(str(error.diag.message_primary)) from error
                 elif self.state is State.OPEN and (self.session.connection.closed or isinstance(error, PrimaryLost)):
                     self.die(lost := self._lost(error))
@@ -167,8 +170,10 @@ class Transaction(BaseTransaction):
             self.execute_internally(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {START}")
             self.applier.begun()
         else:
-            self._begun = begun = self._begin(modes, writes=writes)
+            with Wait(WaitEvent.PRIMARY):
+                self._begun = begun = self._begin(modes, writes=writes)
             self.session = begun.session
+            self._activity = reporter.add(Wait(None, str(self.session.pid)))
             self.session.see(begun.schema_version)
         self.state = State.OPEN
 
@@ -414,6 +419,8 @@ class Transaction(BaseTransaction):
             if self.altered is not None:
                 session.schema_changed()
                 self.local.schema_changed()
+            if self._activity is not None:
+                reporter.current.pop(self._activity.id, None)
             session.capture.clear()
             self._upkeep.clear()
             self._clear()

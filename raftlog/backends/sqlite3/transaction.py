@@ -42,6 +42,7 @@ from raftlog.client.contention import ROW_ATTEMPTS
 from raftlog.client.exceptions import DatabaseLocked, NotReplicable, TransactionConflict, WriteLockLost, retry_error
 from raftlog.client.node_log import NodeLog
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.waits import count_conflict
 from raftlog.client.write_lock import locked
 from raftlog.conf import load_settings
 from raftlog.state_machine.sqlite.config import guard_shadows
@@ -302,6 +303,7 @@ class Transaction(RolledBackTransaction):
         try:
             check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
         except Refused as refused:
+            count_conflict(table for table, _ in refused.apply_result.rows)
             self.row_locks.conflicted(refused.apply_result.rows)
             raise
 

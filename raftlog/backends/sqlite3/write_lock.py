@@ -1,7 +1,7 @@
 """The host's write lock: one blocking lock per database file, shared by all threads and processes.
 
 SQLite's own busy handler polls, so unlucky writers can wait for seconds. Here writers queue on a `flock`, which the
-kernel hands on, and releases when its process exits. The lock file contains the holder's PID. The state machine has
+kernel hands on, and releases when its process exits. The lock file describes the holder. The state machine has
 priority over waiting writers. An in-memory database uses an in-process lock instead. Rule: host's write lock.
 """
 
@@ -18,6 +18,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, forks
 from raftlog.storage.access import open_beside
@@ -72,9 +73,11 @@ class WriteLock:
             return self.held
         if self.goes_first:
             self._take_first()
-        elif not self._take_queued(clock.monotonic() + timeout, ahead):
-            return False
-        os.pwrite(self._write_lock.open(), b"%-20d\n" % os.getpid(), 0)
+        else:
+            with Wait(WaitEvent.LOCK, holder=self._describe_holder):
+                if not self._take_queued(clock.monotonic() + timeout, ahead):
+                    return False
+        os.pwrite(self._write_lock.open(), b"%-20d\n%b\n" % (os.getpid(), owner().encode(errors="replace")), 0)
         self.held = True
         return True
 
@@ -130,6 +133,13 @@ class WriteLock:
         """Return the PID that last took the write lock, or 0 if unknown. It may have released the lock since."""
         text = os.pread(self._write_lock.open(), 20, 0).strip()
         return int(text) if text.isdigit() else 0
+
+    def _describe_holder(self) -> str:
+        try:
+            holder = os.pread(self._write_lock.open(), 400, 21).partition(b"\n")[0].decode(errors="replace")
+        except OSError:  # the connection has been closed meanwhile
+            return ""
+        return f"{holder} holds this host's write lock"
 
     def waits_for(self) -> str:
         """Describe the process that has blocked this connection for a long time, or return "". Thread-safe."""

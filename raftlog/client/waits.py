@@ -1,0 +1,230 @@
+"""Gives each wait of an application a name and a duration, as the wait events of pg_stat_activity do.
+
+`Wait` surrounds each place where an application can block. While a process has anything to report, one of its threads
+sends that to the host's node, which keeps the metrics and finds out why a long wait lasts (node/activity.py).
+"""
+
+from __future__ import annotations
+
+import enum
+import itertools
+import logging
+import threading
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Final, Self, TypeVar
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from raftlog.client import in_flight
+from raftlog.log_fields import log_fields
+from raftlog.runtime import clock, forks
+from raftlog.state_machine.metadata.sessions import this_program
+
+logger = logging.getLogger("raftlog.waits")
+
+SLOW: Final = 0.1  # seconds, from which a wait is listed and explained
+LOGGED: Final = 1.0  # seconds, from which it is logged
+REPORT_INTERVAL: Final = 0.25  # seconds
+MAX_UNREPORTED: Final = 65_536  # waits that a process keeps while its node does not answer
+
+Item = TypeVar("Item")
+
+
+class WaitEvent(enum.StrEnum):
+    """What an application waits for. docs/howto/slow-requests.md describes each."""
+
+    READ_INDEX = "read_index"
+    NODE = "node"
+    LEADER = "leader"
+    KEYS = "keys"
+    LOCK = "lock"
+    COMMIT = "commit"
+    APPLY = "apply"
+    FILES = "files"
+    PRIMARY = "primary"
+
+
+class Activity(msgspec.Struct):
+    """A wait or, if `event` is None, something that holds locks."""
+
+    event: WaitEvent | None
+    owner: str  # the process and its request
+    seconds: float
+    # The tables whose rows are locked on SQLite (none for the write lock), or the PID of the session on PostgreSQL.
+    subjects: list[str] = []
+    reason: str = ""
+    id: int = 0  # unique within the process
+    is_over: bool = False
+    node_id: str = ""
+    began_at: float = 0.0  # Unix time on that node
+
+
+class ProcessReport(msgspec.Struct):
+    """What a process has seen since its last report. Conflicts and retries are counted by table."""
+
+    program: str
+    activities: list[Activity]
+    durations: dict[WaitEvent, list[float]]
+    conflicts: dict[str, int]
+    retries: dict[str, int]
+
+
+# The ID of a wait -> what it really waits for, and why.
+Causes = dict[int, tuple[WaitEvent, str]]
+
+_totals: Final[ContextVar[dict[WaitEvent, float] | None]] = ContextVar("raftlog_wait_totals", default=None)
+_is_waiting: Final = ContextVar("raftlog_is_waiting", default=False)
+_conflicted: Final[ContextVar[tuple[str, ...]]] = ContextVar("raftlog_conflicted", default=("",))
+_ids: Final = itertools.count(1)
+
+
+def owner(request: object = None) -> str:
+    """Describe this process and a request, which by default is that of this thread."""
+    request = request or in_flight.current_request()
+    return f"{request} in {this_program()}" if request else this_program()
+
+
+class Wait:
+    """A context manager around one wait. A wait inside another one counts as part of that.
+
+    `event` and `subjects` are as in Activity. Another thread calls `holder`, which says who has the lock, if known.
+    """
+
+    def __init__(self, event: WaitEvent | None, *subjects: str, holder: Callable[[], str] = str) -> None:
+        self.event, self.id = event, next(_ids)
+        self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets it
+        self._subjects, self._holder = subjects, holder
+        self._request = in_flight.current_request()
+        self._began_at = clock.monotonic()
+
+    def __enter__(self) -> Self:
+        self._is_outermost = not _is_waiting.get()
+        if self._is_outermost:
+            _is_waiting.set(True)
+            reporter.add(self)
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        if not self._is_outermost:
+            return
+        _is_waiting.set(False)
+        (event, reason), seconds = self.cause or (self.event, ""), self.seconds
+        assert event is not None
+        reporter.end(self, event, seconds)
+        if (of_request := _totals.get()) is not None:
+            of_request[event] = of_request.get(event, 0.0) + seconds
+        # A statement that takes long on PostgreSQL's primary for no reason of raftlog's is simply a slow statement.
+        if seconds >= LOGGED and (reason or event is not WaitEvent.PRIMARY):
+            who, reason = owner(self._request), reason or "see `manage.py raft activity`"
+            fields = log_fields("long_wait", about=event.value, reason=reason, seconds=seconds)
+            logger.warning("%s waited %.1f s for %s: %s", who, seconds, event, reason, extra=fields)
+
+    @property
+    def seconds(self) -> float:
+        return clock.monotonic() - self._began_at
+
+    def as_activity(self, *, is_over: bool = False) -> Activity:
+        event, reason = (self.cause or (self.event, "")) if is_over else (self.event, self._holder())
+        return Activity(event, owner(self._request), self.seconds, [*self._subjects], reason, self.id, is_over)
+
+
+@contextmanager
+def timed() -> Iterator[dict[WaitEvent, float]]:
+    """Yield a dictionary to which the waits inside this block add their seconds."""
+    token = _totals.set(seconds := {})  # type: ignore[var-annotated]
+    try:
+        yield seconds
+    finally:
+        _totals.reset(token)
+
+
+def count_conflict(tables: Iterable[str] = ()) -> None:
+    """Count a transaction that has conflicted, for each table that is known to be the cause."""
+    _conflicted.set(tuple(set(tables)) or ("",))
+    reporter.conflicts.extend(_conflicted.get())
+    reporter.start()
+
+
+def count_retry() -> None:
+    """Count a retry, for the tables of this thread's last conflict."""
+    reporter.retries.extend(_conflicted.get())
+    _conflicted.set(("",))
+    reporter.start()
+
+
+class Reporter:
+    """Sends this process's waits to its node. Thread-safe without a lock, because each change is one atomic call."""
+
+    def __init__(self) -> None:
+        # Whether a node takes reports, and how to send one. Neither raises. node/local_proposer.py sets both.
+        self.has_node: Callable[[], bool] = bool
+        self.send: Callable[[ProcessReport], Causes] = lambda report: {}
+        self._start_over()
+        forks.in_child(self._start_over)
+
+    def _start_over(self) -> None:
+        self.current: WeakValueDictionary[int, Wait] = WeakValueDictionary()  # by ID; a connection may be dropped
+        self.conflicts: deque[str] = deque(maxlen=MAX_UNREPORTED)
+        self.retries: deque[str] = deque(maxlen=MAX_UNREPORTED)
+        self._durations: deque[tuple[WaitEvent, float]] = deque(maxlen=MAX_UNREPORTED)
+        self._ended: deque[Activity] = deque(maxlen=MAX_UNREPORTED // 64)  # the slow ones
+        self._running = threading.Lock()  # held while the thread exists
+
+    def add(self, wait: Wait) -> Wait:
+        self.current[wait.id] = wait
+        self.start()
+        return wait
+
+    def end(self, wait: Wait, event: WaitEvent, seconds: float) -> None:
+        self._durations.append((event, seconds))
+        if seconds >= SLOW:
+            self._ended.append(wait.as_activity(is_over=True))
+        self.current.pop(wait.id, None)
+        self.start()
+
+    def start(self) -> None:
+        if self._running.locked() or not self.has_node() or forks.is_uwsgi_master():
+            return
+        if self._running.acquire(blocking=False):
+            with suppress(RuntimeError):  # the interpreter is exiting
+                threading.Thread(target=self._run, name="raftlog-wait-reporter", daemon=True).start()
+
+    def _run(self) -> None:
+        running = self._running
+        while self._has_news() and running is self._running:  # a greenlet continues in a forked child
+            clock.sleep(REPORT_INTERVAL)
+            self.report()
+        running.release()
+        if self._has_news():
+            self.start()
+
+    def _has_news(self) -> bool:
+        return bool(self.current or self._durations or self.conflicts or self.retries)
+
+    def report(self) -> None:
+        """Send what has happened since the last report, and note the causes that the node has found."""
+        durations: dict[WaitEvent, list[float]] = {}
+        for event, seconds in _drain(self._durations):
+            durations.setdefault(event, []).append(seconds)
+        slow = [each.as_activity() for ref in self.current.valuerefs() if (each := ref()) and each.seconds >= SLOW]
+        conflicts, retries = Counter(_drain(self.conflicts)), Counter(_drain(self.retries))
+        if slow or durations or conflicts or retries:
+            report = ProcessReport(this_program(), [*slow, *_drain(self._ended)], durations, {**conflicts}, {**retries})
+            for wait_id, cause in self.send(report).items():
+                if (wait := self.current.get(wait_id)) is not None:
+                    wait.cause = cause
+
+
+def _drain(queue: deque[Item]) -> list[Item]:
+    items = []
+    with suppress(IndexError):
+        for _ in range(len(queue)):
+            items.append(queue.popleft())
+    return items
+
+
+reporter: Final = Reporter()

@@ -1,0 +1,40 @@
+"""Show who is waiting on each host, for what and since when, who holds locks, and the slowest recent waits.
+
+Waits of under a tenth of a second are not listed. The recent waits are those of the last 15 minutes.
+
+examples:
+  manage.py raft activity
+  manage.py raft activity --json
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Any
+
+import msgspec
+from django.core.management.base import CommandParser
+
+from raftlog.cluster.activity import collect_activity
+from raftlog.conf import load_settings
+from raftlog.management.output import Output
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each node (default: 2)")
+
+
+def run(options: dict[str, Any], output: Output) -> None:
+    activity = collect_activity(load_settings(), options["timeout"])
+    output.result(msgspec.to_builtins(activity._asdict()))
+    for delay in activity.delays.values():
+        output.line(delay, style="yellow")
+    titles = ["Waiting", "Holding locks", "Slowest recent waits"]
+    for title, activities in zip(titles, [activity.waiting, activity.holding, activity.slowest], strict=True):
+        output.line(title if activities else f"{title}: none", style="bold")
+        for each in activities:
+            since = datetime.fromtimestamp(each.began_at).astimezone()
+            what = f"{each.seconds:.1f} s for {each.event}" if each.event else f"{each.seconds:.1f} s"
+            output.line(f"  {since:%H:%M:%S}  node {each.node_id}  {what}  {each.owner}")
+            if each.reason:
+                output.line(f"      {each.reason}")

@@ -1,0 +1,196 @@
+"""Receives the waits of this host's processes (client/waits.py), keeps their metrics, and explains the slow ones."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, Final
+
+import msgspec
+from django.db import Error, connections, transaction
+from msgspec.structs import replace
+
+from raftlog.client.waits import REPORT_INTERVAL, SLOW, Activity, Causes, ProcessReport, WaitEvent
+from raftlog.cluster.activity import REQUEST, NodeActivity, ask_members
+from raftlog.exceptions import RaftlogError
+from raftlog.runtime import clock
+from raftlog.runtime.component import Component, request
+from raftlog.runtime.measures import Histogram
+from raftlog.runtime.server import RaftServer
+from raftlog.runtime.threads import SetStatus
+
+REPORT_REQUEST: Final = "report_waits"
+REPORT_TIMEOUT: Final = 0.5  # seconds
+NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
+CURRENT_FOR: Final = 2.0  # seconds after a report in which its process is assumed to be still waiting
+RECENT_FOR: Final = 900.0  # seconds for which a wait that is over is listed
+MAX_RECENT: Final = 100
+MAX_HOLDERS: Final = 3  # that a reason names
+PEER_TIMEOUT: Final = 0.25  # seconds
+_BLOCKERS: Final = "SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid"
+
+
+class ActivityMonitor(Component):
+    """`ask` sends a request to a peer, like Connections.ask(). `alias` is that of the replicated database."""
+
+    def __init__(self, service: RaftServer, ask: Callable[..., Any], alias: str) -> None:
+        super().__init__(service.state.raft.node_id, service.died)
+        self._service, self._ask, self._alias = service, ask, alias
+        self._lock = threading.Lock()  # protects changes to the fields below
+        self.histograms = {event: Histogram() for event in WaitEvent}
+        self.conflicts: Counter[str] = Counter()  # by table
+        self.retries: Counter[str] = Counter()
+        # By program: when it last reported, its activities that are not over, and the causes found for those.
+        self._processes: dict[str, tuple[float, list[Activity], Causes]] = {}
+        self._recent: list[Activity] = []  # the slowest waits that are over
+        self._has_waits = threading.Event()
+        self.add_thread("activity", self._main)
+
+    @request(REPORT_REQUEST)
+    def receive(self, arguments: dict[str, Any]) -> Causes:
+        """Record a process's "report", and return the causes of its waits as far as they are known."""
+        report, now = (
+            msgspec.convert(arguments["report"], ProcessReport, from_attributes=True),
+            _unix_time(),
+        )
+        activities = [replace(each, node_id=self._node_id, began_at=now - each.seconds) for each in report.activities]
+        current = [each for each in activities if not each.is_over]
+        event, delay = self._delay() if activities else (None, "")
+        for each in activities:
+            # The wait may have ended before it was explained. This node's own delay is then the best guess.
+            if delay and each.is_over and each.reason in ("", NOT_ANSWERING):
+                each.event, each.reason = event or each.event, delay
+        with self._lock:
+            for name, durations in report.durations.items():
+                for seconds in durations:
+                    self.histograms[name].observe(seconds)
+            self.conflicts.update(report.conflicts)
+            self.retries.update(report.retries)
+            if ended := [each for each in activities if each.is_over]:
+                self._recent = sorted([*self._recent_waits(), *ended], key=lambda each: -each.seconds)[:MAX_RECENT]
+            known = self._processes.pop(report.program, (0.0, [], {}))[2]
+            causes = {each.id: (event or each.event, delay) for each in current if each.event and delay}
+            causes |= {each.id: known[each.id] for each in current if each.id in known}
+            causes |= {each.id: (each.event, each.reason) for each in current if each.event and each.reason}
+            if current:
+                self._processes[report.program] = (clock.monotonic(), current, causes)
+                self._has_waits.set()
+            return dict(causes)
+
+    def _recent_waits(self) -> list[Activity]:
+        return [each for each in self._recent if each.began_at + each.seconds > _unix_time() - RECENT_FOR]
+
+    def _current(self) -> list[tuple[Activity, Causes]]:
+        """Return the activities that are not over, each with the causes of its process."""
+        with self._lock:
+            oldest = clock.monotonic() - CURRENT_FOR
+            self._processes = {program: each for program, each in self._processes.items() if each[0] > oldest}
+            return [(each, causes) for _, activities, causes in self._processes.values() for each in activities]
+
+    @request(REQUEST)
+    def describe(self, arguments: dict[str, Any]) -> NodeActivity:
+        activities, state, now = self._recent_waits(), self._service.state, _unix_time()
+        for each, causes in self._current():
+            event, reason = causes.get(each.id, (each.event, ""))
+            activities.append(replace(each, event=event, reason=reason, seconds=now - each.began_at))
+        with state.monitor:
+            addresses = {node_id: server.address for node_id, server in state.raft.configuration.servers.items()}
+            for lock in state.coordinator.locks.requests.values():
+                if lock.index:
+                    seconds, tables = clock.monotonic() - lock.since, sorted({row[0] for row, _ in lock.claim.rows})
+                    owner, node_id = lock.claim.owner, lock.node_id
+                    activities.append(Activity(None, owner, seconds, tables, node_id=node_id, began_at=now - seconds))
+        return NodeActivity(self._delay()[1], activities, addresses)
+
+    def _delay(self) -> tuple[WaitEvent | None, str]:
+        """Return why this node is slow, and the event that its applications then really wait for."""
+        state, node = self._service.state, f"node {self._node_id}"
+        blocker = getattr(self._service.machine, "waits_for", str)()
+        with state.monitor:
+            raft, now = state.raft, clock.monotonic()
+            sync = max(now - state.log_write_began_at, state.measures.sync.latest)
+            awaited = max([raft.commit_index, *(index for index, _, _ in state.coordinator.reads.waiting_for_apply)])
+            if sync >= SLOW:
+                return None, f"the disk of {node} is slow: its latest write to the log has taken {sync:.1f} s"
+            if not raft.leader_id:
+                return WaitEvent.LEADER, f"{node} knows no leader"
+            if not state.files.has(raft.commit_index):
+                return WaitEvent.FILES, f"{node} is storing uploaded files"
+            if (lag := state.measures.apply.longest(now)) >= SLOW:
+                behind = f"{node} is {raft.commit_index - raft.last_applied} entries and {lag:.1f} s behind in applying"
+                return WaitEvent.APPLY, f"{behind} the log{', because ' * bool(blocker)}{blocker}"
+            if awaited > raft.commit_index:
+                return WaitEvent.APPLY, f"{node} has not received the log up to entry {awaited} yet"
+        return None, ""
+
+    def _main(self, set_status: SetStatus) -> None:
+        while not self.stopping.is_set():
+            set_status("waiting for a slow wait")
+            self._has_waits.wait()
+            self._has_waits.clear()
+            set_status("explaining waits")
+            if waits := [each for each, _ in self._current() if each.event and not each.reason]:
+                found = {(each.owner, each.id): cause for each, cause in zip(waits, self._explain(waits), strict=True)}
+                for each, causes in self._current():
+                    if (cause := found.get((each.owner, each.id))) and cause[1]:
+                        causes[each.id] = cause
+                self.stopping.wait(REPORT_INTERVAL)
+
+    def ask_to_stop(self) -> None:
+        super().ask_to_stop()
+        self._has_waits.set()
+
+    def _explain(self, waits: list[Activity]) -> list[tuple[WaitEvent, str]]:
+        """Return what each waits for, and why: this node's delay, else the holder of a lock, else a peer's delay."""
+        event, delay = self._delay()
+        if event is not None:
+            return [(event, delay)] * len(waits)
+        peers = self._service.state.raft.configuration.servers.keys() - {self._node_id}
+        others = ask_members(peers, lambda peer: self._ask(peer, REQUEST, {}, PEER_TIMEOUT))
+        nodes = [self.describe({}), *others.values()]
+        holders = [each for node in nodes for each in node.activities if not each.event]
+        delay = delay or "; ".join(node.delay for node in nodes if node.delay)
+        blockers = self._blockers([pid for each in waits if each.event is WaitEvent.PRIMARY for pid in each.subjects])
+        causes = []
+        for wait in waits:
+            assert wait.event is not None
+            names = "; ".join(_holders_for(wait, holders, blockers)[:MAX_HOLDERS])
+            causes.append((WaitEvent.LOCK, names) if names else (wait.event, delay))
+        return causes
+
+    def _blockers(self, pids: list[str]) -> dict[str, list[str]]:
+        """Return the sessions that block each of these sessions on PostgreSQL's primary."""
+        if not pids:
+            return {}
+        try:
+            with closing(connections[self._alias]) as connection, transaction.atomic(self._alias):
+                cursor = connection.cursor()
+                cursor.execute(_BLOCKERS, [pids])
+                return dict(cursor.fetchall())
+        except (Error, RaftlogError):
+            return {}
+
+
+def _unix_time() -> float:
+    return clock.wall_microseconds() / 1e6
+
+
+def _holders_for(wait: Activity, holders: list[Activity], blockers: dict[str, list[str]]) -> list[str]:
+    """Describe those whose locks keep `wait` from ending."""
+
+    def described(holder: Activity, what: str) -> str:
+        return f"{holder.owner} (node {holder.node_id}) has held {what} for {holder.seconds:.1f} s"
+
+    if wait.event is WaitEvent.PRIMARY:
+        known = {pid: described(each, "its transaction's locks") for each in holders for pid in each.subjects}
+        pids = [pid for own in wait.subjects for pid in blockers.get(own, ())]
+        return [known.get(pid, f"the session with PID {pid} on the primary holds the lock") for pid in pids]
+    return [
+        described(each, f"rows of {', '.join(each.subjects)}" if each.subjects else "the write lock")
+        for each in holders
+        if wait.event in (WaitEvent.LOCK, WaitEvent.COMMIT) and each.seconds >= SLOW
+        if not each.subjects or set(each.subjects) & set(wait.subjects)
+        if wait.event is WaitEvent.LOCK or each.owner != wait.owner
+    ]

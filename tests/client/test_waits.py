@@ -1,0 +1,88 @@
+"""What a process measures, logs and reports about its waits."""
+
+import pytest
+
+from raftlog.client import in_flight, waits
+from raftlog.client.waits import Wait, WaitEvent
+from raftlog.runtime import clock
+
+
+class Clock:
+    now = 0.0
+
+
+@pytest.fixture(autouse=True)
+def time(monkeypatch):
+    time = Clock()
+    monkeypatch.setattr(clock, "monotonic", lambda: time.now)
+    monkeypatch.setattr(waits, "reporter", waits.Reporter())
+    return time
+
+
+@pytest.fixture
+def reports(time):
+    """The reports to a node that blames a missing leader for every wait."""
+    reports = []
+
+    def send(report):
+        reports.append(report)
+        return {each.id: (WaitEvent.LEADER, "no leader") for each in report.activities}
+
+    waits.reporter.send = send
+    return reports
+
+
+def test_a_long_wait_is_logged_with_the_cause_that_the_node_has_found(time, reports, caplog):
+    with Wait(WaitEvent.COMMIT):
+        time.now = 0.5
+        waits.reporter.report()
+        time.now = 2.0
+    waits.reporter.report()
+    [record] = caplog.records
+    assert record.getMessage().endswith("waited 2.0 s for leader: no leader")
+    assert (record.raftlog_event, record.raftlog_seconds) == ("long_wait", 2.0)
+    assert [(each.event, each.is_over) for report in reports for each in report.activities] == [
+        (WaitEvent.COMMIT, False),
+        (WaitEvent.LEADER, True),
+    ]
+
+
+def test_a_short_wait_is_only_counted(time, reports, caplog):
+    with Wait(WaitEvent.KEYS):
+        time.now = 0.01
+    waits.reporter.report()
+    waits.reporter.report()
+    assert [(each.activities, each.durations) for each in reports] == [([], {WaitEvent.KEYS: [0.01]})]
+    assert not caplog.records
+
+
+def test_a_wait_inside_another_is_counted_once_even_if_it_raises(time):
+    with waits.timed() as seconds:
+        with pytest.raises(ZeroDivisionError), Wait(WaitEvent.PRIMARY), Wait(WaitEvent.READ_INDEX):  # noqa: PT012
+            time.now = 0.25
+            raise ZeroDivisionError
+        with Wait(WaitEvent.COMMIT):
+            time.now = 0.75
+    assert seconds == {WaitEvent.PRIMARY: 0.25, WaitEvent.COMMIT: 0.5}
+
+
+def test_a_slow_statement_that_waits_for_nothing_is_not_logged(time, caplog):
+    with Wait(WaitEvent.PRIMARY):
+        time.now = 60.0
+    assert not caplog.records
+
+
+@pytest.mark.parametrize(
+    "signal",
+    [
+        {"environ": {"REQUEST_METHOD": "GET", "PATH_INFO": "/é\n".encode().decode("latin-1"), "QUERY_STRING": "a=1"}},
+        {"scope": {"method": "GET", "path": "/é\n", "query_string": b"a=1"}},
+    ],
+)
+def test_a_request_is_named_on_one_line_without_its_query(signal):
+    in_flight._begin(**signal)
+    try:
+        assert waits.owner().startswith("GET /%C3%A9%0A in ")
+    finally:
+        in_flight._end()
+    assert "GET" not in waits.owner()
