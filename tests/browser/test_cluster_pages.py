@@ -18,7 +18,7 @@ from tests.processes.shelf.holder import Application
 
 pytestmark = pytest.mark.long("browser")
 
-PAGES = ["cluster", "members", "log", "elections", "sessions", "consistency"]
+PAGES = ["cluster", "members", "activity", "log", "elections", "sessions", "consistency"]
 TOO_WIDE = "[...document.querySelectorAll('html, .rl-scroll')].filter((e) => e.scrollWidth > e.clientWidth).length"
 
 
