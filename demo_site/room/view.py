@@ -5,6 +5,7 @@ import sqlite3
 from pathlib import Path
 from typing import Any
 
+from raftlog.cluster.report import ClusterReport
 from raftlog.cluster.status import health
 
 SHOWN = ("role", "term", "leader", "last", "stored", "committed", "applied", "terms")
@@ -29,7 +30,7 @@ class View(dict[str, Any]):
 def health_of(nodes: int, up: int, together: int, leader: str) -> str:
     """Describe the cluster's health. `together` is how many of the running nodes can reach each other."""
     if together == up:
-        return health({"voters": nodes, "voters_up": up, "leader_id": leader or None})
+        return health(ClusterReport(voters=nodes, voters_answering=up, voters_up=up, leader_id=leader or None))
     running = f"All {nodes} are up" if up == nodes else f"{up} of {nodes} are up"
     end = "still a majority" if together > nodes // 2 else "no majority, so no payment can be committed"
     return f"{running}, {together} can reach each other: {end}."

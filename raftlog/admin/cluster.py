@@ -8,6 +8,7 @@ from django.http import HttpRequest, HttpResponseBase
 
 from raftlog.admin.pages import render, report_of_cluster
 from raftlog.cluster.picture import picture
+from raftlog.cluster.report import ClusterReport
 from raftlog.cluster.status import sentence, write_lock_sentence
 
 
@@ -15,7 +16,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     return render(request, "cluster", context | fragment_context(report_of_cluster()))
 
 
-def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
+def fragment_context(report: ClusterReport) -> dict[str, Any]:
     """Return the context for the part of the page that updates live."""
     return {
         "report": report,
@@ -26,6 +27,6 @@ def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def colours(report: dict[str, Any]) -> dict[str, bool]:
-    can_write = report["exit_code"] == 0
-    return {"is_well": can_write and report["voters_up"] == report["voters"], "can_write": can_write}
+def colours(report: ClusterReport) -> dict[str, bool]:
+    can_write = report.exit_code == 0
+    return {"is_well": can_write and report.voters_up == report.voters, "can_write": can_write}

@@ -87,12 +87,12 @@ def hashes() -> dict[str, Any]:
         status = fetch_status(load_settings())
     except (RaftlogError, OSError) as error:
         return {"problem": node_not_responding(error)}
-    fingerprint = status.get("fingerprint")
+    fingerprint = status.fingerprint
     if not fingerprint:
         return {"problem": _("This node keeps no running hash. Set ENGINE to one of the backends in raftlog.backends.")}
     return {
-        "node_id": status["node_id"],
-        "applied": status["last_applied"],
-        "divergence": status.get("divergence"),
+        "node_id": status.node_id,
+        "applied": status.last_applied,
+        "divergence": status.divergence,
         "in_sync": sorted(fingerprint["in_sync"].items()),
     }

@@ -11,6 +11,7 @@ from django.http import HttpRequest, HttpResponseBase
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
 from raftlog.cluster.ask import ask
+from raftlog.cluster.report import ClusterReport, MemberReport
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
@@ -26,7 +27,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     return render(request, "elections", context | fragment_context(report_of_cluster()))
 
 
-def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
+def fragment_context(report: ClusterReport) -> dict[str, Any]:
     events = _shared.events_of_all(report)
     terms = terms_of(events)
     shown = [event | {"moment": moment(event["at"])} for event in without_repeats(events)[:SHOWN_EVENTS]]
@@ -42,13 +43,13 @@ class SharedAnswer:
         self._answer: list[dict[str, Any]] = []
         self._until = float("-inf")  # when the answer is too old, by clock.monotonic()
 
-    def events_of_all(self, report: dict[str, Any]) -> list[dict[str, Any]]:
+    def events_of_all(self, report: ClusterReport) -> list[dict[str, Any]]:
         """Return the events that the nodes have recorded, newest first.
 
         The nodes are queried again after SHARED seconds, when the leader changes, and when a node goes up or down.
         """
-        there = tuple(row["node_id"] for row in report["members"] if row["reachable"])
-        question = (load_settings().data_dir, report["term"], report["leader_id"], there)
+        there = tuple(row.node_id for row in report.members if row.reachable)
+        question = (load_settings().data_dir, report.term, report.leader_id, there)
         with self._lock:
             if question != self._question or clock.monotonic() >= self._until:
                 self._answer = _ask_all(report)
@@ -59,18 +60,18 @@ class SharedAnswer:
 _shared = SharedAnswer()
 
 
-def _ask_all(report: dict[str, Any]) -> list[dict[str, Any]]:
+def _ask_all(report: ClusterReport) -> list[dict[str, Any]]:
     settings = load_settings()
 
-    def asked(row: dict[str, Any]) -> list[dict[str, Any]]:
-        target = None if row["node_id"] == report["here"] else row["address"]
+    def asked(row: MemberReport) -> list[dict[str, Any]]:
+        target = None if row.node_id == report.here else row.address
         try:
             events = ask(settings, "elections", {"count": SHOWN_EVENTS}, target=target, timeout=TIMEOUT)
         except (RaftlogError, OSError):
             return []  # it just went down or runs an older version; the other nodes have the events too
-        return [{**event, "node_id": row["node_id"]} for event in events]
+        return [{**event, "node_id": row.node_id} for event in events]
 
-    rows = [row for row in report["members"] if row["reachable"]]
+    rows = [row for row in report.members if row.reachable]
     with ThreadPoolExecutor(max_workers=max(1, min(16, len(rows)))) as pool:
         found = [event for events in pool.map(asked, rows) for event in events]
     return sorted(found, key=lambda event: event["at"], reverse=True)

@@ -141,11 +141,11 @@ class LinkedPages:
         made_by = key.rpartition(".")[0]
         if made_by == self._settings.node_id:
             return self.use_key({"key": key})
-        rows = {row["node_id"]: row for row in report_of_cluster(self._settings)["members"]}
+        rows = {row.node_id: row for row in report_of_cluster(self._settings).members}
         if made_by not in rows:
             return False
         try:
-            address = rows[made_by]["address"]
+            address = rows[made_by].address
             return bool(ask(self._settings, "use_page_key", {"key": key}, target=address, timeout=TIMEOUT))
         except (RaftlogError, OSError) as error:
             reason = f"{made_by} is not responding: {error}"

@@ -13,6 +13,7 @@ import logging
 from importlib import import_module
 from typing import Any, Final
 
+import msgspec
 from asgiref.sync import sync_to_async
 from channels.auth import AuthMiddlewareStack, get_user
 from channels.consumer import AsyncConsumer
@@ -27,6 +28,7 @@ from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of
 from raftlog.admin.tabs import LIVE, module_of
 from raftlog.client.reads import catch_up_if_possible
 from raftlog.cluster.ask import ask
+from raftlog.cluster.report import ClusterReport
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
@@ -116,7 +118,8 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             except TimeoutError:
                 await self._send_json(off=_("No reports are arriving over the channel layer. Check CHANNEL_LAYERS."))
                 return
-            html = await sync_to_async(fragment, thread_sensitive=False)(page, message["report"], self._rights)
+            report = msgspec.convert(message["report"], ClusterReport)
+            html = await sync_to_async(fragment, thread_sensitive=False)(page, report, self._rights)
             await self._send_json(html=html, samples=[message["sample"]] if message["sample"] else [])
 
     async def _send_json(self, **what: Any) -> None:
@@ -153,7 +156,7 @@ def page_of(message: dict[str, Any]) -> str | None:
     return page if page in LIVE else None
 
 
-def fragment(page: str, report: dict[str, Any], rights: set[str]) -> str:
+def fragment(page: str, report: ClusterReport, rights: set[str]) -> str:
     context = module_of(page).fragment_context(report)
     context |= {"may_change": "change_members" in rights, "may_transfer": "transfer_leadership" in rights}
     return render_to_string(f"admin/raftlog/cluster/_{page}.html", context)

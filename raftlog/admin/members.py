@@ -17,6 +17,7 @@ from raftlog import conf
 from raftlog.admin.cluster import colours
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
 from raftlog.cluster.members import ChangeUnconfirmed, Cluster, describe, tolerance
+from raftlog.cluster.report import ClusterReport
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
@@ -87,7 +88,7 @@ class Change:
             return self.before.with_server(self.node_id, server, voter=not data.get("learner"))
         member = self.cluster.member(self.node_id)
         if self.action == "transfer":
-            if not member["voter"]:
+            if not member.voter:
                 raise ConfigurationChangeRefused(_("%(node)s cannot lead. Make it a voter first.") % self._names)
             return None
         if self.action == "remove":
@@ -98,7 +99,7 @@ class Change:
                 message = _("To reuse a node ID, which takes two steps, run: manage.py raft replace %(by)s ADDRESS")
                 raise ConfigurationChangeRefused(message % self._names)
             server = self._new_server(by, str(data["address"]), self.before.priority_of(self.node_id))
-            return self.before.without(self.node_id).with_server(by, server, voter=member["voter"])
+            return self.before.without(self.node_id).with_server(by, server, voter=member.voter)
         return self.before.with_server(self.node_id, self.before.servers[self.node_id], voter=self.action == "promote")
 
     def _new_server(self, node_id: str, address: str, priority: int) -> Server:
@@ -142,8 +143,8 @@ def show(request: HttpRequest, context: dict[str, Any], form: NodeForm) -> HttpR
     return render(request, "members", context, status=400 if form.errors else 200)
 
 
-def fragment_context(report: dict[str, Any]) -> dict[str, Any]:
-    configuration = report["configuration"]
+def fragment_context(report: ClusterReport) -> dict[str, Any]:
+    configuration = report.configuration
     changing = bool(configuration and configuration["goal_voters"])
     return {"report": report, "changing": changing, **colours(report)}
 

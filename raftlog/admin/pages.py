@@ -11,6 +11,7 @@ from django.template.response import TemplateResponse
 from django.utils.translation import gettext as _
 
 from raftlog.cluster.ask import fetch_status
+from raftlog.cluster.report import ClusterReport
 from raftlog.cluster.status import collect
 from raftlog.conf import Settings, load_settings
 from raftlog.program import reword
@@ -42,7 +43,7 @@ def render(request: HttpRequest, template: str, context: dict[str, Any], status:
     return TemplateResponse(request, f"admin/raftlog/cluster/{template}.html", context, status=status)
 
 
-def report_of_cluster(settings: Settings | None = None) -> dict[str, Any]:
+def report_of_cluster(settings: Settings | None = None) -> ClusterReport:
     """Return the `raft status` report. Blocks while the nodes are queried."""
     settings = settings or load_settings()
     return collect(settings, lambda target: fetch_status(settings, target, timeout=TIMEOUT), TIMEOUT)

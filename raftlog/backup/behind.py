@@ -42,16 +42,16 @@ def reasons_to_be_behind(settings: Settings) -> list[str]:
         except (RaftlogError, OSError) as error:
             silent.append(f"{node_id} does not answer ({error})")
             continue
-        if status["cluster_id"] not in ("", found.cluster_id, configuration.cluster_id):
+        if status.cluster_id not in ("", found.cluster_id, configuration.cluster_id):
             reasons.append(f"{node_id} now belongs to another cluster, whose data may be newer")
         elif count:
             reasons.append(f"it lacks {count:,} write{'s' * (count != 1)} that {node_id} has")
-        elif not status["cluster_id"] or any(text.startswith("repairing") for text in status["problems"]):
+        elif not status.cluster_id or any(text.startswith("repairing") for text in status.problems):
             silent.append(f"{node_id} has lost part of its log")
         else:
-            heard.add(status["node_id"])
-            if status["configuration_index"] > newest_index:
-                newest, newest_index = configuration_from_data(status["configuration"]), status["configuration_index"]
+            heard.add(status.node_id)
+            if status.configuration_index > newest_index:
+                newest, newest_index = configuration_from_data(status.configuration), status.configuration_index
     # A sole member has no one to ask, even if its log is lost.
     if not reasons and set(newest.servers) - {settings.node_id} and can_elect(newest, set(newest.servers) - heard):
         unheard = ", ".join(sorted(newest.all_voters - heard))

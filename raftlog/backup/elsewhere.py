@@ -53,7 +53,7 @@ def find_member(settings: Settings) -> Member | None:
     """The first other member that answers and belongs to a cluster."""
     for node_id, address in other_members(settings).items():
         with contextlib.suppress(RaftlogError, OSError):
-            if fetch_status(settings, address)["cluster_id"]:
+            if fetch_status(settings, address).cluster_id:
                 return Member(settings, node_id, address)
     return None
 

@@ -10,9 +10,13 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
+import msgspec
+
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings, parse_address
 from raftlog.transport.certificates import Certificates, make_certificates, member_context
 from raftlog.transport.client import NodeClient
+from raftlog.transport.client_messages import RequestFailed
 
 PEER_TIMEOUT: Final = 1.0  # seconds for a peer's answer
 CONNECT_TIMEOUT: Final = 0.5
@@ -70,10 +74,17 @@ def ask(
         return client.request(name, arguments, timeout=timeout)
 
 
-def fetch_status(settings: Settings, target: str | None = None, timeout: float = 2.0) -> dict[str, Any]:
+def fetch_status(settings: Settings, target: str | None = None, timeout: float = 2.0) -> NodeStatus:
     """Return the status of this host's node or the member at `target`. Raises the same errors as ask()."""
-    status: dict[str, Any] = ask(settings, "status", target=target, timeout=timeout)
-    return status
+    return status_from_data(ask(settings, "status", target=target, timeout=timeout))
+
+
+def status_from_data(data: Any) -> NodeStatus:
+    """Decode a response to the request "status". Raises RequestFailed if a field has another type."""
+    try:
+        return msgspec.convert(data, NodeStatus)
+    except msgspec.ValidationError as error:
+        raise RequestFailed("status", type(error).__name__, str(error)) from error
 
 
 class Connections:

@@ -8,16 +8,18 @@ from typing import Any, Final
 from django.utils import translation
 from django.utils.timesince import timesince
 
+from raftlog.cluster.report import ClusterReport, MemberReport
+
 NEVER: Final = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # RFC 5280 §4.1.2.5
 
 
-def dates_of(rows: list[dict[str, Any]]) -> dict[str, Any]:
+def dates_of(rows: list[MemberReport]) -> dict[str, Any]:
     """Return the newest backup that any member has seen, and the first certificate to expire. Either may be None."""
-    backups = [row["last_backup"] for row in rows if row["last_backup"]]
-    certificates = [
-        {"node_id": row["node_id"], "certificate": name, "expires_at": expires_at}
+    backups = [row.last_backup for row in rows if row.last_backup]
+    certificates: list[dict[str, Any]] = [
+        {"node_id": row.node_id, "certificate": name, "expires_at": expires_at}
         for row in rows
-        for name, expires_at in (row["certificate_expiry"] or {}).items()
+        for name, expires_at in (row.certificate_expiry or {}).items()
     ]
     return {
         "last_backup": max(backups, key=lambda each: (each["made_at"], not each["error"]), default=None),
@@ -25,17 +27,17 @@ def dates_of(rows: list[dict[str, Any]]) -> dict[str, Any]:
     }
 
 
-def date_sentences(report: dict[str, Any], now: float) -> list[str]:
+def date_sentences(report: ClusterReport, now: float) -> list[str]:
     """Return a sentence for the backups and one for the certificates, if there are any. `now` is a Unix time."""
     sentences = []
-    if backup := report.get("last_backup"):
+    if backup := report.last_backup:
         found = _when(backup["made_at"], now) if backup["made_at"] else "none found"
         if backup["error"]:
             sentences.append(f"Last backup: {found} ({backup['error']}).")
         else:
             advice = "" if backup["made_at"] else " Make one with `manage.py raft backup --storage NAME`."
             sentences.append(f"Last backup: {found}.{advice}")
-    if first := report.get("first_expiry"):
+    if first := report.first_expiry:
         at = first["expires_at"]
         which = f"the {first['certificate']} certificate of {first['node_id']}"
         expiry = "none expires" if at >= NEVER else f"{which} {'expires' if at > now else 'expired'} {_when(at, now)}"

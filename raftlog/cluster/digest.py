@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
 from raftlog.cluster.ask import connect, fetch_status
 from raftlog.cluster.entries import shorten
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.differences import row_differences
@@ -34,7 +35,7 @@ POLL: Final = 0.1  # seconds
 END_TIMEOUT: Final = 2.0  # seconds for the answer to digest_end
 
 
-def find_members(settings: Settings) -> dict[str, Any]:
+def find_members(settings: Settings) -> NodeStatus:
     """Return the status of the first node that responds, or raise the last node's RaftlogError or OSError."""
     targets = [None, *settings.members.values()]
     for target in targets[:-1]:
@@ -101,12 +102,12 @@ class MemberDigest:
 class ClusterDigest:
     """One comparison, used by one thread. Leaving its `with` block releases the nodes' snapshots."""
 
-    def __init__(self, settings: Settings, status: Mapping[str, Any], tables: list[str], timeout: float) -> None:
+    def __init__(self, settings: Settings, status: NodeStatus, tables: list[str], timeout: float) -> None:
         digest = os.urandom(16)
         self.tables = tables
-        self.voters = [name for name, member in status["members"].items() if member["voter"]]
-        self.leader_id = str(status["leader_id"])
-        addresses = {name: member["address"] for name, member in status["members"].items()}
+        self.voters = [name for name, member in status.members.items() if member.voter]
+        self.leader_id = status.leader_id
+        addresses = {name: member.address for name, member in status.members.items()}
         self.members = [MemberDigest(settings, name, addresses[name], digest, timeout) for name in sorted(addresses)]
 
     def __enter__(self) -> ClusterDigest:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from raftlog.cluster.ask import ask, fetch_status
 from raftlog.cluster.catching_up import CatchingUp, OnProgress
+from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, parse_address
 from raftlog.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
@@ -36,7 +37,7 @@ class Cluster:
         self.settings = settings
         self._patience = patience
         # The leader's status, as of the last refresh().
-        self.status: dict[str, Any] = {}
+        self.status = NodeStatus()
         # The leader's address. None if it is this host's node, or has not been found yet.
         self._address: str | None = None
         self.refresh()
@@ -58,54 +59,52 @@ class Cluster:
             asked.add(address)
             try:
                 status = fetch_status(self.settings, address)
-                if status["role"] != "leader" and status["leader_id"] in status["members"]:
-                    leader = status["members"][status["leader_id"]]
-                    address = leader.get("found_at") or leader["address"]
+                if status.role != "leader" and status.leader_id in status.members:
+                    leader = status.members[status.leader_id]
+                    address = leader.found_at or leader.address
                     status = fetch_status(self.settings, address)
             except (RaftlogError, OSError) as error:
                 reasons.append(f"{address or 'the local node'}: {error}")
                 continue
-            if status["role"] == "leader":
+            if status.role == "leader":
                 self.status, self._address = status, address
                 return ""
-            reasons.append(f"{status['node_id']} knows no leader")
+            reasons.append(f"{status.node_id} knows no leader")
         return f"No leader answers ({'; '.join(reasons)})"
 
     def _addresses(self) -> Iterator[str | None]:
         """Yield addresses of nodes that may be the leader or know it. The log is read last, because that is slow."""
         yield from (self._address, None, *self.settings.members.values())
-        known = self.status or in_directory(self.settings)
-        yield from (member["address"] for member in known.get("members", {}).values())
+        yield from (member.address for member in (self.members or in_directory(self.settings).members).values())
 
     @property
     def leader_id(self) -> str:
-        return str(self.status["node_id"])
+        return self.status.node_id
 
     @property
-    def members(self) -> dict[str, dict[str, Any]]:
-        members: dict[str, dict[str, Any]] = self.status["members"]
-        return members
+    def members(self) -> dict[str, MemberStatus]:
+        return self.status.members
 
     @property
     def configuration(self) -> Configuration:
-        return configuration_from_data(self.status["configuration"])
+        return configuration_from_data(self.status.configuration)
 
-    def member(self, node_id: str) -> dict[str, Any]:
+    def member(self, node_id: str) -> MemberStatus:
         if node_id not in self.members:
             raise ConfigurationChangeRefused(f"{node_id} is not a member. Choose one of {', '.join(self.members)}.")
         return self.members[node_id]
 
-    def present_or_former_member(self, node_id: str) -> dict[str, Any]:
+    def present_or_former_member(self, node_id: str) -> MemberStatus:
         """Like member(), but also accept a member that an earlier run of the same command has already removed."""
-        return self.status["former_members"].get(node_id) or self.member(node_id)
+        return self.status.former_members.get(node_id) or self.member(node_id)
 
     def settle(self, timeout: float, on_progress: OnProgress) -> None:
         """Wait until no change is in progress. The leader completes a change even if its command was killed."""
         joining, nodes = self.configuration, CatchingUp(on_progress)
         addresses = {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
-        while self.configuration.goal_voters or not self.status["configuration_committed"]:
+        while self.configuration.goal_voters or not self.status.configuration_committed:
             self._poll(nodes, addresses, timeout)
-        while nodes.behind(self.status["configuration_index"]) and set(addresses) <= set(self.members):
+        while nodes.behind(self.status.configuration_index) and set(addresses) <= set(self.members):
             self._poll(nodes, addresses, timeout)
 
     def request(self, name: str, arguments: Mapping[str, Any]) -> Any:
@@ -133,7 +132,7 @@ class Cluster:
             raise ConfigurationChangeRefused("This would leave no voters. Keep or add at least one.")
         if target == self.configuration:
             raise ConfigurationChangeRefused(f"Nothing to change: the cluster already has {describe(target)}.")
-        down = [n for n in target.voters if n != self.leader_id and not self.members.get(n, {}).get("connected", True)]
+        down = [n for n in target.voters if n != self.leader_id and n in self.members and not self.members[n].connected]
         if 2 * len(down) >= len(target.voters):
             raise ConfigurationChangeRefused(
                 f"The voters would be {', '.join(target.voters)}, but {', '.join(sorted(down))} cannot be reached, so "
@@ -142,16 +141,16 @@ class Cluster:
 
     def change_to(self, target: Configuration) -> None:
         """Start the change."""
-        arguments = {"target": configuration_as_data(target), "based_on": self.status["configuration_index"]}
+        arguments = {"target": configuration_as_data(target), "based_on": self.status.configuration_index}
         self.request("change_members", arguments)
 
     def require_space(self, target: Configuration) -> None:
         """Raise if a new member of `target` has no room for the database, or the leader has none for a snapshot."""
-        if "snapshots" not in self.status:  # the cluster has no database
+        if self.status.snapshots is None:  # the cluster has no database
             return
         for node_id, address in self._newcomers(target).items():
-            applied = fetch_status(self.settings, address, timeout=self._patience)["last_applied"]
-            needs_snapshot = applied < self.status["first_index"] - 1
+            applied = fetch_status(self.settings, address, timeout=self._patience).last_applied
+            needs_snapshot = applied < self.status.first_index - 1
             if needs_snapshot or not applied:
                 size = self._check(self.leader_id, self._address, "snapshot_size", {"is_needed": needs_snapshot})
                 self._check(node_id, address, "snapshot_fits", size)
@@ -176,18 +175,18 @@ class Cluster:
         self.change_to(target)
         self.refresh()
         self._hear(nodes, addresses)
-        while not self._is_done(target, nodes) or nodes.behind(self.status["configuration_index"]):
+        while not self._is_done(target, nodes) or nodes.behind(self.status.configuration_index):
             self._poll(nodes, addresses, timeout)
 
     def _hear(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
         for node_id, address in addresses.items():
             with contextlib.suppress(RaftlogError, OSError):
                 nodes.note(node_id, fetch_status(self.settings, address))
-        nodes.show(self.status["last_index"])
+        nodes.show(self.status.last_index)
 
     def _poll(self, nodes: CatchingUp, addresses: dict[str, str], timeout: float) -> None:
         if clock.monotonic() >= nodes.moved_at + timeout:
-            is_made = self.status["configuration_committed"] and not self.configuration.goal_voters
+            is_made = self.status.configuration_committed and not self.configuration.goal_voters
             state, advice = (
                 (f"The change was made, but {', '.join(addresses)} has not caught up", "See `manage.py raft status`.")
                 if is_made
@@ -204,7 +203,7 @@ class Cluster:
     def _is_done(self, target: Configuration, nodes: CatchingUp) -> bool:
         configuration = self.configuration
         if configuration == target:
-            return bool(self.status["configuration_committed"])
+            return self.status.configuration_committed
         if not configuration.goal_voters:
             raise ConfigurationChangeRefused(
                 f"The change was abandoned or superseded; the cluster now has {describe(configuration)}."
@@ -224,23 +223,23 @@ class Cluster:
         except (RaftlogError, OSError) as error:
             text = f"No node responds at {address}: {error}. Start `manage.py raft run` there first."
             raise ConfigurationChangeRefused(text) from error
-        if status["node_id"] != node_id:
+        if status.node_id != node_id:
             raise ConfigurationChangeRefused(
-                f"The node at {address} is {status['node_id']}, not {node_id}. Correct the address or the ID."
+                f"The node at {address} is {status.node_id}, not {node_id}. Correct the address or the ID."
             )
-        if status["cluster_id"] not in ("", self.configuration.cluster_id):
+        if status.cluster_id not in ("", self.configuration.cluster_id):
             raise ConfigurationChangeRefused(
-                f"The node at {address} belongs to another cluster ({status['cluster_id']}). To add it to this one, "
+                f"The node at {address} belongs to another cluster ({status.cluster_id}). To add it to this one, "
                 "stop it, run `manage.py raft recover --rejoin` there (which reports any data that only that host "
                 "has), and start it again."
             )
-        required, supported = self.status.get("feature_version", 0), status.get("supported_feature_version", 0)
-        if supported and supported < required:
+        required, supported = self.status.feature_version, status.supported_feature_version
+        if required and supported and supported < required:
             raise ConfigurationChangeRefused(
-                f"The cluster has feature version {required}, but raftlog {status['version']} on {node_id} supports "
+                f"The cluster has feature version {required}, but raftlog {status.version} on {node_id} supports "
                 f"only {supported}. Install the release that the other hosts run there, and restart the node."
             )
-        return str(status["incarnation"])
+        return status.incarnation
 
 
 def describe(configuration: Configuration) -> str:

@@ -18,7 +18,7 @@ import secrets
 import socket
 import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
@@ -139,9 +139,9 @@ class PeerAddresses:
         server = self._configuration().servers.get(remote.node_id)
         return server is not None and server.incarnation == remote.incarnation
 
-    def status_of(self, node_id: str) -> dict[str, Any]:
-        """Return where a member was last found, and its processes if it is running twice, for the node's status."""
-        return {"found_at": self._found.get(node_id, ""), "runs": self.runs_of(node_id)}
+    def found_at(self, node_id: str) -> str:
+        """Return the address at which a member was last found, or "" if there is none."""
+        return self._found.get(node_id, "")
 
     # Two processes of one node
 

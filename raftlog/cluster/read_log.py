@@ -138,10 +138,10 @@ def address_of(settings: Settings, node_id: str | None) -> str | None:
         return None
     if node_id in settings.members:
         return settings.members[node_id]
-    members = fetch_status(settings)["members"]
+    members = fetch_status(settings).members
     if node_id not in members:
         raise NodeUnavailable(f"{node_id} is not a member. Choose one of {', '.join(members)}.")
-    return str(members[node_id]["address"])
+    return members[node_id].address
 
 
 @contextlib.contextmanager

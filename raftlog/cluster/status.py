@@ -8,9 +8,12 @@ from concurrent.futures import Future, wait
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from raftlog.cluster.dates import dates_of
 from raftlog.cluster.diagnosis import SILENT, diagnose, when_all_diverged
 from raftlog.cluster.reach import SILENCE, Errors, Probe, cause_of
+from raftlog.cluster.report import UNKNOWN, ClusterReport, MemberReport, MemberStatus, NodeStatus, SelfReported
 from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import configuration_as_data
@@ -20,46 +23,17 @@ from raftlog.runtime import clock
 from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
-UNKNOWN: Final = "unknown"
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 PATIENCE: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
-_SHOWN = (
-    "role",
-    "current_term",
-    "leader_id",
-    "commit_index",
-    "last_applied",
-    "last_index",
-    "first_index",
-    "healthy",
-    "drained",
-    "problems",
-    "warnings",
-    "divergence",
-    "disk",
-    "snapshots",
-    "waiting_proposals",
-    "uptime",
-    "version",
-    "cluster_id",
-    "incarnation",
-    "database",
-    "last_backup",
-    "certificate_expiry",
-    "feature_version",
-    "supported_feature_version",
-)
-
-Status = dict[str, Any]
 # (address of a member or None for the local node) -> its status. Raises RaftlogError, OSError.
-Ask = Callable[[str | None], Status]
+Ask = Callable[[str | None], NodeStatus]
 
 
 class Answer(NamedTuple):
     """A member's status, or None and the error. `address` is where it was queried; "" means the local socket."""
 
-    status: Status | None
+    status: NodeStatus | None
     error: str
     address: str = ""
     # (condition name, reason) if this host's node exited on its own.
@@ -70,8 +44,8 @@ class Answer(NamedTuple):
 NOT_ASKED: Final = Answer(None, "was not asked")
 
 
-def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> dict[str, Any]:
-    """Query all members in parallel threads and return the report as plain data. Blocks; callable from any thread.
+def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> ClusterReport:
+    """Query all members in parallel threads and return the report. Blocks; callable from any thread.
 
     `timeout` is how many seconds `ask` waits for a connection, and again for a response. collect() takes little longer.
     With `probe`, it then finds out which nodes can reach which (reach.py), which can take as long again.
@@ -81,7 +55,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     asked = begin(here, None)
     wait([asked], PATIENCE)
     own = asked.result().status if asked.done() else None
-    known = own if own and own.get("members") else in_directory(settings)
+    known = own if own and own.members else in_directory(settings)
     answers = {here: asked.result()} if own else {}
     # This host's member list may be stale, so a second round queries members that only the others know about.
     for _ in range(2):
@@ -95,42 +69,43 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     if end(asked).status is not None:
         answers[here] = end(asked)
     elif last_end := read_last_end(settings.data_dir):
-        owner = known.get("node_id", here)  # the settings may belong to another host
+        owner = known.node_id or here  # the settings may belong to another host
         silent = answers.get(owner, Answer(None, "", settings.address))
         answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
-    report = summarize(answers, here, _newest(answers, known), settings.members)
-    return report | {"here": here, "health": health(report)}
+    return summarize(answers, here, _newest(answers, known), settings.members)
 
 
-def in_directory(settings: Settings) -> Status:
-    """Return the members recorded in this host's log in the format of a node's status, or {} if there are none."""
+def in_directory(settings: Settings) -> NodeStatus:
+    """Return the members recorded in this host's log as a node's status, which is empty if there are none."""
     try:
         survivor = read_directory(settings.data_dir)
     except SurvivorError:
-        return {}
+        return NodeStatus()
     configuration = survivor.configuration
     members = {
-        node_id: {
-            "address": server.address,
-            "incarnation": server.incarnation,
-            "voter": configuration.is_voter(node_id),
-        }
-        for node_id, server in configuration.servers.items()
+        node_id: MemberStatus(
+            address=each.address,
+            incarnation=each.incarnation,
+            priority=each.priority,
+            voter=configuration.is_voter(node_id),
+        )
+        for node_id, each in configuration.servers.items()
     }
-    about = {"node_id": survivor.node_id, "members": members, "configuration": configuration_as_data(configuration)}
-    return {**about, "cluster_id": configuration.cluster_id} if members else {}
+    if not members:
+        return NodeStatus()
+    data = configuration_as_data(configuration)
+    return NodeStatus(
+        node_id=survivor.node_id, cluster_id=configuration.cluster_id, members=members, configuration=data
+    )
 
 
-def _addresses(settings: Settings, known: Status) -> dict[str, list[str]]:
+def _addresses(settings: Settings, known: NodeStatus) -> dict[str, list[str]]:
     """Return each member's possible addresses: where it was last found, then from the log, then from the settings."""
-    members: dict[str, Any] = {node_id: {} for node_id in settings.members} | (known.get("members") or {})
-    hints = {
-        node_id: [member.get("found_at"), member.get("address"), settings.members.get(node_id)]
-        for node_id, member in members.items()
-    }
+    members = dict.fromkeys(settings.members, MemberStatus()) | known.members
+    hints = {node_id: [each.found_at, each.address, settings.members.get(node_id)] for node_id, each in members.items()}
     return {node_id: list(dict.fromkeys(filter(None, each))) for node_id, each in hints.items()}
 
 
@@ -166,131 +141,121 @@ def _ask(ask: Ask, node_id: str, address: str | None) -> Answer:
     except (RaftlogError, OSError) as error:
         text = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
         return Answer(None, text, address or "")
-    found = status.get("node_id", node_id)
-    if found != node_id:
-        return Answer(None, f"another node: {found}", address or "")
-    return Answer(status, "", address or "")
+    if status.node_id not in ("", node_id):
+        return Answer(None, f"another node: {status.node_id}", address or "")
+    return Answer(replace(status, node_id=node_id), "", address or "")
 
 
-def _leader(statuses: Iterable[Status]) -> Status | None:
+def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
     """Return the leader with the highest term, because a deposed leader may not know yet that it was deposed."""
-    return max((status for status in statuses if status.get("role") == "leader"), key=_term, default=None)
+    return max((status for status in statuses if status.role == "leader"), key=_term, default=None)
 
 
-def _newest(answers: dict[str, Answer], known: Status) -> Status:
+def _newest(answers: dict[str, Answer], known: NodeStatus) -> NodeStatus:
     """Return the most current member list: the leader's status, or else the one with the highest term, or `known`."""
-    statuses = [answer.status for answer in answers.values() if answer.status and answer.status.get("members")]
+    statuses = [answer.status for answer in answers.values() if answer.status and answer.status.members]
     return _leader(statuses) or max(statuses, key=_term, default=known)
 
 
-def _primary(statuses: Iterable[Status]) -> dict[str, Any] | None:
+def _primary(statuses: Iterable[NodeStatus]) -> dict[str, Any] | None:
     """Return the primary of the newest epoch that any of these nodes has applied. There is none on SQLite."""
-    primaries = [status["primary"] for status in statuses if status.get("primary")]
+    primaries = [status.primary for status in statuses if status.primary]
     return max(primaries, key=lambda primary: primary["epoch"], default=None)
 
 
-def _term(status: Status) -> int:
-    return int(status.get("current_term", 0))
+def _term(status: NodeStatus) -> int:
+    return status.current_term
 
 
-def summarize(answers: dict[str, Answer], here: str, known: Status, first_members: Iterable[str]) -> dict[str, Any]:
-    """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply.
-
-    A node running another version may omit any key from its status. The report then has None, or UNKNOWN for text.
-    """
-    statuses = {
-        node_id: {"node_id": node_id, "role": UNKNOWN} | answer.status
-        for node_id, answer in answers.items()
-        if answer.status is not None
-    }
+def summarize(answers: dict[str, Answer], here: str, known: NodeStatus, first_members: Iterable[str]) -> ClusterReport:
+    """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply."""
+    statuses = {node_id: answer.status for node_id, answer in answers.items() if answer.status is not None}
     leader = _leader(statuses.values())
     newest = leader or _newest(answers, known)
-    members = newest.get("members") or known.get("members") or {node_id: {"voter": True} for node_id in first_members}
-    voters = [node_id for node_id, member in members.items() if member.get("voter")]
+    members = newest.members or known.members or dict.fromkeys(first_members, MemberStatus(voter=True))
+    voters = [node_id for node_id, member in members.items() if member.voter]
     # Include non-members that do not respond, if they are this host or are listed in the settings.
     named = first_members if statuses else ()
     others = [node_id for node_id, answer in answers.items() if answer.last_end or node_id in named]
     rows = [
-        _row(node_id, answers.get(node_id, NOT_ASKED), members.get(node_id, {}), newest, leader, statuses)
+        _row(node_id, answers.get(node_id, NOT_ASKED), members.get(node_id, MemberStatus()), newest, leader, statuses)
         for node_id in dict.fromkeys([*members, *statuses, *others])
     ]
-    report: dict[str, Any] = {
-        "leader_id": leader["node_id"] if leader else None,
-        "term": newest.get("current_term"),
-        "cluster_id": newest.get("cluster_id"),
-        "voters": len(voters),
-        # The only voter has no node process: each process that writes acts as the node (node/one_voter.py).
-        "runs_in_clients": voters == [here] and here not in statuses,
-        "voters_answering": sum(node_id in statuses for node_id in voters),
-        "commit_index": leader.get("commit_index") if leader else None,
-        "log_time_ahead": leader.get("log_time_ahead", 0.0) if leader else None,
-        "write_lock": leader.get("write_lock") if leader else None,
-        "primary": _primary(statuses.values()),
-        "configuration": newest.get("configuration"),
-        "members": rows,
-        "feature_version": max(filter(None, (row["feature_version"] for row in rows)), default=None),
+    report = ClusterReport(
+        here=here,
+        leader_id=leader.node_id if leader else None,
+        term=None if newest.role == UNKNOWN else newest.current_term,
+        cluster_id=newest.cluster_id if newest.node_id else None,
+        voters=len(voters),
+        runs_in_clients=voters == [here] and here not in statuses,
+        voters_answering=sum(node_id in statuses for node_id in voters),
+        commit_index=leader.commit_index if leader else None,
+        log_time_ahead=leader.log_time_ahead if leader else None,
+        write_lock=leader.write_lock if leader else None,
+        primary=_primary(statuses.values()),
+        configuration=newest.configuration or None,
+        members=rows,
+        feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         **dates_of(rows),
-    }
+    )
     found = diagnose(report, here)
-    report["conditions"] = when_all_diverged(found, report)
+    report.conditions = when_all_diverged(found, report)
     not_up = {condition["node_id"] for condition in found if not condition["is_up"]}
     for row in rows:
-        row["up"] = row["reachable"] and row["node_id"] not in not_up
-    report["voters_up"] = sum(row["up"] for row in rows if row["node_id"] in voters)
-    report["majority"] = report["voters_up"] > len(voters) // 2
-    report["can_write"] = leader is not None and report["voters_answering"] > len(voters) // 2
-    is_healthy = leader is not None and report["majority"]
-    report["exit_code"] = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
+        row.up = row.reachable and row.node_id not in not_up
+    report.voters_up = sum(row.up for row in rows if row.node_id in voters)
+    report.majority = report.voters_up > len(voters) // 2
+    report.can_write = leader is not None and report.voters_answering > len(voters) // 2
+    is_healthy = leader is not None and report.majority
+    report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
+    report.health = health(report)
     return report
 
 
 def _row(
-    node_id: str, answer: Answer, member: Status, newest: Status, leader: Status | None, statuses: dict[str, Status]
-) -> dict[str, Any]:
+    node_id: str,
+    answer: Answer,
+    member: MemberStatus,
+    newest: NodeStatus,
+    leader: NodeStatus | None,
+    statuses: dict[str, NodeStatus],
+) -> MemberReport:
     """One member's row of the report. `member` is its entry in `newest`, the status with the newest members."""
-    status, seen_by_leader = statuses.get(node_id), member if leader else {}
-    seen_by_others = [
-        (each.get("members") or {}).get(node_id, {}) for other, each in statuses.items() if other != node_id
-    ]
-    logged = member.get("address", "")
+    status, seen_by_leader = answer.status, member if leader else MemberStatus()
+    seen_by_others = [each.members.get(node_id, MemberStatus()) for other, each in statuses.items() if other != node_id]
     # Prefer the address where it responded or was found, then the one in the log or, without a leader, its own claim.
-    found = answer.address or next((each["found_at"] for each in seen_by_others if each.get("found_at")), "")
-    own = (status or {}).get("address", "") if leader is None or not logged else logged
-    row: dict[str, Any] = {
-        "node_id": node_id,
-        "address": found or own or logged,
-        "logged_address": logged,
-        "logged_incarnation": member.get("incarnation", ""),
-        "reachable": status is not None,
-        "error": answer.error,
-        "last_end": answer.last_end,
-        # Peer -> why a new connection from this node to it failed, or "" if it succeeded.
-        "reaches": answer.reaches or {},
-        "last_contact": seen_by_leader.get("last_contact"),
-        "silent": status is not None and (seen_by_leader.get("last_contact") or 0) > SILENT,
-        "round_trip": seen_by_leader.get("round_trip"),
-        "clock_error": seen_by_leader.get("clock_error"),
-        "has_wrong_clock": seen_by_leader.get("has_wrong_clock", False),
-        "lag": seen_by_leader.get("lag"),
-        "kind": kind_of(node_id, newest.get("configuration")),
-        "priority": member.get("priority"),
-        # Its processes, if it is running twice.
-        "runs": next((each["runs"] for each in seen_by_others if each.get("runs")), []),
-        # Commands that other nodes have and its code lacks.
-        "lacks": member.get("lacks", []) if member.get("voter") else [],
-        # Peer -> whether this node has a connection to it.
-        "links": {
-            peer: each.get("connected", False)
-            for peer, each in ((status or {}).get("members") or {}).items()
-            if peer != node_id
-        },
-    }
-    row |= {name: status.get(name) if status else None for name in _SHOWN}
-    row["behind"] = _less(leader.get("commit_index"), row["last_applied"]) if leader else None
-    # Entries that it knows to be committed and has not applied. `behind` counts from the leader's commit index.
-    row["backlog"] = _less(row["commit_index"], row["last_applied"])
-    row["log_bytes"] = ((row["snapshots"] or {}).get("compaction") or {}).get("log_bytes")
-    return row
+    found = answer.address or next((each.found_at for each in seen_by_others if each.found_at), "")
+    own = status.address if status and not (leader and member.address) else ""
+    row = MemberReport(
+        node_id=node_id,
+        address=found or own or member.address,
+        logged_address=member.address,
+        logged_incarnation=member.incarnation,
+        reachable=status is not None,
+        error=answer.error,
+        last_end=answer.last_end,
+        reaches=answer.reaches or {},
+        last_contact=seen_by_leader.last_contact,
+        silent=status is not None and (seen_by_leader.last_contact or 0) > SILENT,
+        round_trip=seen_by_leader.round_trip,
+        clock_error=seen_by_leader.clock_error,
+        has_wrong_clock=seen_by_leader.has_wrong_clock,
+        lag=seen_by_leader.lag,
+        kind=kind_of(node_id, newest.configuration),
+        priority=member.priority if member.address else None,
+        runs=next((each.runs for each in seen_by_others if each.runs), []),
+        lacks=member.lacks if member.voter else [],
+    )
+    if status is None:
+        return row
+    return replace(
+        row,
+        **{name: getattr(status, name) for name in SelfReported.__struct_fields__},
+        links={peer: each.connected for peer, each in status.members.items() if peer != node_id},
+        behind=max(0, leader.commit_index - status.last_applied) if leader else None,
+        backlog=max(0, status.commit_index - status.last_applied),
+        log_bytes=((status.snapshots or {}).get("compaction") or {}).get("log_bytes"),
+    )
 
 
 def milliseconds(seconds: float | None) -> str | None:
@@ -298,16 +263,12 @@ def milliseconds(seconds: float | None) -> str | None:
     return None if seconds is None else f"{seconds * 1e3:.3g} ms" if seconds < 1 else f"{seconds:.1f} s"
 
 
-def _less(index: int | None, other: int | None) -> int | None:
-    return None if index is None or other is None else max(0, index - other)
-
-
-def kind_of(node_id: str, configuration: dict[str, Any] | None) -> str:
+def kind_of(node_id: str, configuration: dict[str, Any]) -> str:
     """Return "voter", "learner", "joining" (becoming a voter), "leaving" or "waiting" (to be added).
 
     Returns "" if there is no configuration.
     """
-    if configuration is None:
+    if not configuration:
         return ""
     goal, voters = configuration.get("goal_voters", ()), configuration.get("voters", ())
     if goal and node_id in goal and node_id not in voters:
@@ -317,24 +278,24 @@ def kind_of(node_id: str, configuration: dict[str, Any] | None) -> str:
     return "learner" if node_id in configuration.get("learners", ()) else "waiting"
 
 
-def health(report: dict[str, Any]) -> str:
+def health(report: ClusterReport) -> str:
     """Say in one sentence whether the cluster accepts writes and how many more failures it tolerates."""
-    voters, up = report["voters"], report["voters_up"]
+    voters, up = report.voters, report.voters_up
     spare = up - (voters // 2 + 1)
-    if not up and report.get("can_write"):
+    if not up and report.can_write:
         return f"0 of {voters} up: fix the problems below."
-    if spare < 0 and report.get("can_write"):
+    if spare < 0 and report.can_write:
         return f"{up} of {voters} up: writes still succeed, but fix the others before one more fails."
-    if report.get("runs_in_clients"):
+    if report.runs_in_clients:
         return "Nothing is replicated."
-    if not report.get("voters_answering", up):
+    if not report.voters_answering:
         return "No voter can be reached."
-    if report.get("cluster_id") == "" and not report["leader_id"]:
+    if report.cluster_id == "" and not report.leader_id:
         return f"{up} of {voters} up: the cluster is not formed yet, which needs all of them."
     if spare < 0:
         more = "one more" if spare == -1 else f"{-spare} more"
         return f"{up} of {voters} up: no majority, nothing can be written; bring {more} back."
-    if report["leader_id"] is None:
+    if report.leader_id is None:
         return f"{up} of {voters} up, and an election is in progress."
     loss = "none may fail" if spare == 0 else "one more may fail" if spare == 1 else f"{spare} more may fail"
     if voters == 1:
@@ -342,24 +303,22 @@ def health(report: dict[str, Any]) -> str:
     return f"{up} of {voters} up; {loss}."
 
 
-def sentence(report: dict[str, Any]) -> str:
+def sentence(report: ClusterReport) -> str:
     """One sentence that names the leader."""
-    if report["runs_in_clients"]:
+    if report.runs_in_clients:
         return "No node process runs, and none is needed: each process that writes acts as the node."
-    if report["exit_code"] == UNREACHABLE:
+    if report.exit_code == UNREACHABLE:
         return reword("No member answers: is `manage.py raft run` running anywhere?")
-    if report["leader_id"] is None:
+    if report.leader_id is None:
         return "No leader."
-    return f"{report['leader_id']} leads in term {report['term']}."
+    return f"{report.leader_id} leads in term {report.term}."
 
 
-def feature_sentence(report: dict[str, Any]) -> str:
+def feature_sentence(report: ClusterReport) -> str:
     """Give the cluster's feature version and the members that keep it from rising, or "" if it is unknown."""
-    if not (version := report.get("feature_version")):
+    if not (version := report.feature_version):
         return ""
-    supported = {
-        row["node_id"]: row["supported_feature_version"] or 0 for row in report["members"] if row["logged_address"]
-    }
+    supported = {row.node_id: row.supported_feature_version or 0 for row in report.members if row.logged_address}
     highest = max(supported.values(), default=0)
     lacking = ", ".join(node_id for node_id, each in supported.items() if each < highest)
     if highest <= version or not lacking:
@@ -372,16 +331,16 @@ def role_word(role: Any) -> str:
     return str(role).replace("_", "-")
 
 
-def primary_sentence(report: dict[str, Any]) -> str:
+def primary_sentence(report: ClusterReport) -> str:
     """Name the member whose PostgreSQL server runs the transactions, or return "" if there is none."""
-    if not (primary := report.get("primary")):
+    if not (primary := report.primary):
         return ""
     return f"{primary['node_id']} is the primary since entry {primary['epoch']}: {primary['address']}"
 
 
-def write_lock_sentence(report: dict[str, Any]) -> str:
+def write_lock_sentence(report: ClusterReport) -> str:
     """Name the holder of the write lock and those who wait, or return "" if there is none or it is unknown."""
-    write_lock = report["write_lock"] or {}
+    write_lock = report.write_lock or {}
     if not (holder := write_lock.get("holder")):
         return ""
     purpose = " for a schema change" if holder["schema_lock"] else ""
@@ -392,9 +351,9 @@ def write_lock_sentence(report: dict[str, Any]) -> str:
     return f"{holder['program']} (node {holder['node']}) {held}{queue}"
 
 
-def snapshot_of(row: dict[str, Any]) -> dict[str, Any] | None:
+def snapshot_of(row: MemberReport) -> dict[str, Any] | None:
     """Return {"text", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
-    snapshots = row["snapshots"] or {}
+    snapshots = row.snapshots or {}
     if pulling := snapshots.get("pulling"):
         text = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()
         return {"text": text, "percent": pulling.get("percent")}

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import closing
 from typing import Any, Final
 
-from raftlog.cluster.ask import connect
+from raftlog.cluster.ask import connect, status_from_data
 from raftlog.cluster.catching_up import CatchingUp, OnProgress
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
@@ -18,16 +19,16 @@ TIMEOUT: Final = 30.0  # seconds to wait for an answer, and for a node that does
 
 
 def vacuum_members(
-    settings: Settings, status: Mapping[str, Any], node_ids: Iterable[str], on_progress: OnProgress
+    settings: Settings, status: NodeStatus, node_ids: Iterable[str], on_progress: OnProgress
 ) -> dict[str, dict[str, Any]]:
     """Return "bytes_before", "bytes" and "error" for each of these members. `status` is that of any node.
 
     The leader comes last, so that leadership moves only once.
     """
     results = {}
-    for node_id in sorted(node_ids, key=lambda node_id: node_id == status["leader_id"]):
-        member = status["members"][node_id]
-        address = None if node_id == settings.node_id else member.get("found_at") or member["address"]
+    for node_id in sorted(node_ids, key=lambda node_id: node_id == status.leader_id):
+        member = status.members[node_id]
+        address = None if node_id == settings.node_id else member.found_at or member.address
         results[node_id] = {"bytes_before": None, "bytes": None, "error": ""}
         try:
             with closing(connect(settings, address)) as node:
@@ -37,17 +38,21 @@ def vacuum_members(
     return results
 
 
+def _status_of(node: NodeClient) -> NodeStatus:
+    return status_from_data(node.request("status", timeout=TIMEOUT))
+
+
 def _vacuum(node: NodeClient, node_id: str, on_progress: OnProgress) -> dict[str, Any]:
     node.request("vacuum", timeout=TIMEOUT)
-    while not (state := (status := node.request("status", timeout=TIMEOUT))["vacuum"]) or not state["is_over"]:
-        if state is None or (not state["total"] and any(text.startswith("apply:") for text in status["problems"])):
+    while not (state := (status := _status_of(node)).vacuum) or not state["is_over"]:
+        if state is None or (not state["total"] and any(text.startswith("apply:") for text in status.problems)):
             return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}
         on_progress(state["done"], state["total"], f"{node_id}: vacuuming")
         clock.sleep(POLL_INTERVAL)
-    nodes, index = CatchingUp(on_progress), status["commit_index"]
+    nodes, index = CatchingUp(on_progress), status.commit_index
     nodes.note(node_id, status)
     while nodes.behind(index) and clock.monotonic() < nodes.moved_at + TIMEOUT:
         nodes.show(index)
         clock.sleep(POLL_INTERVAL)
-        nodes.note(node_id, node.request("status", timeout=TIMEOUT))
+        nodes.note(node_id, _status_of(node))
     return {key: value for key, value in state.items() if key != "is_over"}

@@ -17,8 +17,10 @@ from functools import cache
 from itertools import accumulate
 from typing import Any, Final
 
+import msgspec
 from channels.layers import InMemoryChannelLayer, get_channel_layer
 
+from raftlog.cluster.report import ClusterReport
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.component import request
@@ -57,7 +59,7 @@ class Live:
         state: the node's state. Samples read it without the monitor because the event loop must not block.
     """
 
-    def __init__(self, cluster: str, make_report: Callable[[], dict[str, Any]], state: ConsensusState) -> None:
+    def __init__(self, cluster: str, make_report: Callable[[], ClusterReport], state: ConsensusState) -> None:
         self._group = group(cluster, state.raft.node_id)
         self._make_report = make_report
         self._state = state
@@ -116,7 +118,7 @@ class Live:
 
     async def _send_report(self) -> None:
         try:
-            report = await asyncio.to_thread(self._make_report)
+            report = msgspec.to_builtins(await asyncio.to_thread(self._make_report))
             message = {"type": "raftlog.report", "report": report, "sample": self.samples[-1] if self.samples else None}
             await layer().group_send(self._group, message)
         except Exception as error:  # noqa: BLE001  (the project's layer may raise anything)

@@ -21,6 +21,7 @@ from prometheus_client.core import (
     StateSetMetricFamily,
 )
 
+from raftlog.cluster.report import ClusterReport, NodeStatus
 from raftlog.node.activity import ActivityMonitor
 from raftlog.runtime.measures import BUCKETS
 from raftlog.snapshots.tally import OUTCOMES
@@ -32,7 +33,7 @@ Refused = Mapping[str, Mapping[str, int]]
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 ROLES: Final = ("follower", "pre_candidate", "candidate", "leader")
 
-# Name -> (help text, status key).
+# Name -> (help text, field of NodeStatus).
 _GAUGES: Final = {
     "raftlog_term": ("The current term.", "current_term"),
     "raftlog_commit_index": ("Last index known to be committed.", "commit_index"),
@@ -61,7 +62,12 @@ _STAGES: Final = {
 
 
 def exposition(
-    status: Data, report: Data, stages: Data, counts: Mapping[str, int], refusals: Refused, activity: ActivityMonitor
+    status: NodeStatus,
+    report: ClusterReport,
+    stages: Data,
+    counts: Mapping[str, int],
+    refusals: Refused,
+    activity: ActivityMonitor,
 ) -> str:
     """Return the text that Prometheus scrapes. `report` covers the whole cluster (cluster/status.py). Thread-safe."""
     collected = [*_of_node(status), _of_stages(stages), *_counters(status, counts, refusals), *of_cluster(report)]
@@ -69,45 +75,45 @@ def exposition(
     return generate_latest(cast(CollectorRegistry, SimpleNamespace(collect=lambda: collected))).decode()
 
 
-def _of_node(status: Data) -> Iterator[Metric]:
+def _of_node(status: NodeStatus) -> Iterator[Metric]:
     yield InfoMetricFamily(
         "raftlog_node",
         "The identity of this node.",
-        {name: str(status[name]) for name in ("node_id", "cluster", "cluster_id", "address", "version")},
+        {name: getattr(status, name) for name in ("node_id", "cluster", "cluster_id", "address", "version")},
     )
-    role = status["role"]
+    role = status.role
     yield StateSetMetricFamily("raftlog_role", "This node's current role.", {name: name == role for name in ROLES})
     for name, (text, key) in _GAUGES.items():
-        yield GaugeMetricFamily(name, text, status[key])
-    yield GaugeMetricFamily("raftlog_healthy", "1 if the node has no problems.", int(status["healthy"]))
-    yield GaugeMetricFamily("raftlog_drained", "1 if the host is drained.", int(status["drained"]))
-    yield GaugeMetricFamily("raftlog_overdue_jobs", "Background jobs that seem to be stuck.", len(status["overdue"]))
-    yield GaugeMetricFamily("raftlog_has_leader", "1 if a leader is known.", int(bool(status["leader_id"])))
+        yield GaugeMetricFamily(name, text, getattr(status, key))
+    yield GaugeMetricFamily("raftlog_healthy", "1 if the node has no problems.", int(status.healthy))
+    yield GaugeMetricFamily("raftlog_drained", "1 if the host is drained.", int(status.drained))
+    yield GaugeMetricFamily("raftlog_overdue_jobs", "Background jobs that seem to be stuck.", len(status.overdue))
+    yield GaugeMetricFamily("raftlog_has_leader", "1 if a leader is known.", int(bool(status.leader_id)))
     yield GaugeMetricFamily(
-        "raftlog_apply_backlog", "Committed entries not applied here.", status["commit_index"] - status["last_applied"]
+        "raftlog_apply_backlog", "Committed entries not applied here.", status.commit_index - status.last_applied
     )
     yield from _members(status)
-    prefix = f"raftlog-{status['node_id']}-"
-    busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status["threads"].items()}
+    prefix = f"raftlog-{status.node_id}-"
+    busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status.threads.items()}
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
-    yield GaugeMetricFamily("raftlog_log_bytes", "Size of the node's data directory.", status["disk"]["taken"])
-    yield GaugeMetricFamily("raftlog_disk_free_bytes", "Free space on the data disk.", status["disk"]["free"])
-    if version := status.get("feature_version"):
+    yield GaugeMetricFamily("raftlog_log_bytes", "Size of the node's data directory.", status.disk["taken"])
+    yield GaugeMetricFamily("raftlog_disk_free_bytes", "Free space on the data disk.", status.disk["free"])
+    if version := status.feature_version:
         yield GaugeMetricFamily("raftlog_feature_version", "The cluster's feature version, as applied here.", version)
         text = "The highest feature version that this node supports."
-        yield GaugeMetricFamily("raftlog_supported_feature_version", text, status["supported_feature_version"])
-    if backup := status.get("last_backup"):
+        yield GaugeMetricFamily("raftlog_supported_feature_version", text, status.supported_feature_version)
+    if backup := status.last_backup:
         text = "Unix time of the newest backup in BACKUP_STORAGE, or 0 if none has been found."
         yield GaugeMetricFamily("raftlog_last_backup_timestamp_seconds", text, backup["made_at"])
-    if expiry := status.get("certificate_expiry"):
+    if expiry := status.certificate_expiry:
         text = "Unix time at which a certificate that this node has loaded expires."
         yield _gauges("raftlog_certificate_expiry_timestamp_seconds", text, ["certificate"], expiry)
 
 
-def of_cluster(report: Data) -> Iterator[Metric]:
+def of_cluster(report: ClusterReport) -> Iterator[Metric]:
     """The conditions of `raft status`, as this node sees them."""
-    yield GaugeMetricFamily("raftlog_voters_up", "Voters that are reachable and healthy.", report["voters_up"])
-    found = {(each["name"], each["node_id"]): 1 for each in report["conditions"]}
+    yield GaugeMetricFamily("raftlog_voters_up", "Voters that are reachable and healthy.", report.voters_up)
+    found = {(each["name"], each["node_id"]): 1 for each in report.conditions}
     yield _gauges("raftlog_condition", "1 for each condition that `raft status` reports.", ["condition", "peer"], found)
 
 
@@ -124,12 +130,12 @@ _gauges = partial(_labelled, GaugeMetricFamily)
 _counts = partial(_labelled, CounterMetricFamily)
 
 
-def _members(status: Data) -> Iterator[Metric]:
-    voters = sum(member["voter"] for member in status["members"].values())
+def _members(status: NodeStatus) -> Iterator[Metric]:
+    voters = sum(member.voter for member in status.members.values())
     yield GaugeMetricFamily("raftlog_voters", "Voters in the current configuration.", voters)
-    peers = {peer: each for peer, each in status["members"].items() if peer != status["node_id"]}
+    peers = {peer: each for peer, each in status.members.items() if peer != status.node_id}
     for name, (text, key) in _PEER_GAUGES.items():
-        yield _gauges(name, text, ["peer"], {peer: each[key] for peer, each in peers.items()})
+        yield _gauges(name, text, ["peer"], {peer: getattr(each, key) for peer, each in peers.items()})
 
 
 def _histograms(name: str, text: str, label: str, histograms: Data) -> Metric:
@@ -152,17 +158,17 @@ def _of_applications(activity: ActivityMonitor) -> Iterator[Metric]:
     yield _counts("raftlog_retries", "Retries after a conflict.", ["table"], dict(activity.retries))
 
 
-def _counters(status: Data, counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:
+def _counters(status: NodeStatus, counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:
     outcomes = {"applied": counts["applied"] - counts["failed"], "failed": counts["failed"]}
     yield _counts("raftlog_outcomes", "Client entries applied, by outcome.", ["outcome"], outcomes)
     yield CounterMetricFamily("raftlog_leader_changes", "Changes of leader or term seen.", counts["leader_changes"])
     yield CounterMetricFamily(
-        "raftlog_protocol_violations", "Messages received that violate the protocol.", status["protocol_violations"]
+        "raftlog_protocol_violations", "Messages received that violate the protocol.", status.protocol_violations
     )
     yield _counts("raftlog_refused_connections", "Connections refused, by reason.", ["reason"], refusals["connections"])
     yield _counts("raftlog_refused_frames", "Frames refused, by reason.", ["reason"], refusals["frames"])
     yield GaugeMetricFamily("raftlog_sessions", "Client sessions that are open.", counts["sessions"])
-    yield from _snapshots(status.get("snapshots"))
+    yield from _snapshots(status.snapshots)
 
 
 def _snapshots(snapshots: Data | None) -> Iterator[Metric]:

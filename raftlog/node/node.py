@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from django.db import connections
+from msgspec.structs import replace
 
 import raftlog
 from raftlog import signals
@@ -22,6 +23,7 @@ from raftlog.backup.newest import NewestBackup
 from raftlog.backup.schedule import BackupSchedule
 from raftlog.cluster.ask import Connections, client_tls
 from raftlog.cluster.peer_addresses import PeerAddresses, name_of_run
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
 from raftlog.consensus.log_base import LogBase
@@ -234,26 +236,28 @@ class Node:
     def threads(self) -> list[NodeThread]:
         return [*self.service.threads, *(thread for component in self.components for thread in component.threads)]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         status = node_status(self.service, self.threads())
         for component in self.components:
-            component_status = component.status()
-            for sentences in ("problems", "warnings"):
-                status[sentences] += component_status.pop(sentences, [])
-            status |= component_status
-        status["overdue"] = [sentence for component in self.components for sentence in component.overdue()]
-        status["warnings"] += status["overdue"]
-        for node_id, member in status["members"].items():
-            member |= self.peer_addresses.status_of(node_id)
-        return status | {
-            "healthy": not status["problems"],
-            "cluster": self.settings.cluster,
-            "version": raftlog.__version__,
-            "pid": os.getpid(),
-            "uptime": round(clock.monotonic() - self._started_at, 3),
-            "address": self.settings.address,
-            "certificate_expiry": self.certificate_expiry,
-        }
+            fields = component.status()
+            status.problems += fields.pop("problems", [])
+            status.warnings += fields.pop("warnings", [])
+            status = replace(status, **fields)
+        overdue = [sentence for component in self.components for sentence in component.overdue()]
+        for node_id, member in status.members.items():
+            member.found_at, member.runs = self.peer_addresses.found_at(node_id), self.peer_addresses.runs_of(node_id)
+        return replace(
+            status,
+            overdue=overdue,
+            warnings=status.warnings + overdue,
+            healthy=not status.problems,
+            cluster=self.settings.cluster,
+            version=raftlog.__version__,
+            pid=os.getpid(),
+            uptime=round(clock.monotonic() - self._started_at, 3),
+            address=self.settings.address,
+            certificate_expiry=self.certificate_expiry,
+        )
 
     def requests(self) -> dict[str, Request]:
         """Return the requests that the components answer. NodeRequests handles the others."""

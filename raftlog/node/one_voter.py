@@ -12,13 +12,14 @@ import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.client.waits import Causes, ProcessReport, WaitEvent
-from raftlog.cluster.ask import connect, is_listening
+from raftlog.cluster.ask import connect, is_listening, status_from_data
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
@@ -250,10 +251,10 @@ class HostProposer:
                 self._write_locks.remove(use)
                 self._used_at = clock.monotonic()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> NodeStatus:
         with self._changed:
             node = self._node
-        return node.status() if node is not None else self._client.status()
+        return node.status() if node is not None else status_from_data(self._client.status())
 
     def leave(self, timeout: float = STOP_TIMEOUT) -> None:
         """Stop the node if it is running in this process. Blocks until the data directory is released."""

@@ -17,6 +17,7 @@ from concurrent.futures import Future
 from typing import Any, Final, Generic, TypeVar
 
 from raftlog.client.answer import Answer
+from raftlog.cluster.report import NodeStatus
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
@@ -50,7 +51,7 @@ class Probes:
         fallback: ASGIApplication,
         *,
         token: str,
-        status: Callable[[], dict[str, Any]],
+        status: Callable[[], NodeStatus],
         obstacles: Callable[[], list[Obstacle]],
         metrics: Callable[[], str],
         read: Callable[[ReadDone], None],

@@ -11,6 +11,7 @@ from django.db import Error as DatabaseError
 from django.db import connections
 
 from raftlog.cluster.diagnosis import name_of
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
@@ -33,9 +34,9 @@ class Obstacle(NamedTuple):
     text: str
 
 
-def obstacles_in(status: dict[str, Any]) -> list[Obstacle]:
+def obstacles_in(status: NodeStatus) -> list[Obstacle]:
     """Return the problems that a node reports in its status."""
-    return [Obstacle("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status["problems"]]
+    return [Obstacle("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status.problems]
 
 
 class Readiness(Component):
@@ -64,15 +65,15 @@ class Readiness(Component):
             else:
                 logger.info("%s is back in service", self._node_id, extra=log_fields("drain_ended", node=self._node_id))
 
-    def obstacles(self, status: dict[str, Any]) -> list[Obstacle]:
+    def obstacles(self, status: NodeStatus) -> list[Obstacle]:
         """Return why this host should get no requests, or []. Blocks for as long as the database does not respond.
 
         The node's status alone does not tell, because a node learns only after a while that it has been cut off or has
         fallen behind. This therefore does what a request does: it waits for a fresh read and queries the database.
         """
-        if status["drained"]:
+        if status.drained:
             return [Obstacle("drained", "this host is drained")]
-        if self._node_id not in status["members"]:
+        if self._node_id not in status.members:
             return [Obstacle("not_a_member", "this node is not a member of a cluster yet")]
         return obstacles_in(status) or self._try_fresh_read() or self._try_database()
 

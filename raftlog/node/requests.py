@@ -20,11 +20,13 @@ from typing import Any, Final
 
 import msgspec
 from django.db import connections
+from msgspec.structs import replace
 
 from raftlog.backends.sqlite3.modules import REQUEST as MODULES
 from raftlog.backup.make import DESCRIBE_ENTRY
 from raftlog.cluster import reach
 from raftlog.cluster.ask import fetch_status
+from raftlog.cluster.report import ClusterReport, NodeStatus
 from raftlog.cluster.status import collect
 from raftlog.consensus.configuration import configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
@@ -50,9 +52,12 @@ class NodeRequests:
 
     # The node
 
+    def status(self) -> NodeStatus:
+        return replace(self._node.status(), disk=disk_usage(self._node.settings.data_dir))
+
     @request("status")
-    def status(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        return self._node.status() | {"disk": disk_usage(self._node.settings.data_dir)}
+    def _status(self, arguments: dict[str, Any]) -> Any:
+        return msgspec.to_builtins(self.status())
 
     def obstacles(self) -> list[Obstacle]:
         return self._node.readiness.obstacles(self._node.status())
@@ -65,14 +70,14 @@ class NodeRequests:
     def metrics(self, arguments: dict[str, Any]) -> str:
         stages = self._state.measures.as_data()
         node = self._node
-        return exposition(self.status({}), self.report(), stages, node.counts(), node.refusals.as_data(), node.activity)
+        return exposition(self.status(), self.report(), stages, node.counts(), node.refusals.as_data(), node.activity)
 
-    def report(self) -> dict[str, Any]:
+    def report(self) -> ClusterReport:
         """Report on all members (cluster/status.py). Takes up to twice PEER_TIMEOUT if one does not respond."""
         settings = self._node.settings
 
-        def ask(target: str | None) -> dict[str, Any]:
-            return self.status({}) if target is None else fetch_status(settings, target, timeout=PEER_TIMEOUT)
+        def ask(target: str | None) -> NodeStatus:
+            return self.status() if target is None else fetch_status(settings, target, timeout=PEER_TIMEOUT)
 
         return collect(settings, ask, PEER_TIMEOUT)
 

@@ -1,4 +1,4 @@
-"""The status of a node and its peers, as plain data for `raft status`, the admin and metrics."""
+"""The status of a node and its peers, for `raft status`, the admin and metrics."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.consensus.configuration import Configuration, configuration_as_data
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
@@ -16,39 +17,38 @@ from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
 
 
-def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[str, Any]:
-    """Return the status without the components' fields. Acquires the monitor. Indices are inclusive, times seconds."""
+def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeStatus:
+    """Return the status without the fields of the process and the components. Acquires the monitor."""
     state, machine, peers = server.state, server.machine, server.peers
     with state.monitor:
         raft = state.raft
         now = state.monitor.monotonic()
         members = {node_id: _member(state, peers, node_id, now) for node_id in sorted(raft.configuration.servers)}
-        status: dict[str, Any] = {
-            "node_id": raft.node_id,
-            "cluster_id": raft.configuration.cluster_id,
-            "incarnation": raft.incarnation,
-            "role": raft.role.name.lower(),
-            "current_term": raft.current_term,
-            "voted_for": raft.voted_for,
-            "leader_id": raft.leader_id,
-            "ineligible": raft.ineligible,
-            "commit_index": raft.commit_index,
-            "last_applied": raft.last_applied,
-            "last_index": raft.log.last_index,
-            "stable_index": raft.log.stable_index,
-            "first_index": raft.log.first_index,
-            "configuration_index": raft.configuration_index,
-            "configuration": configuration_as_data(raft.configuration),
-            "configuration_committed": raft.configuration_index <= raft.commit_index,
-            "log_time": raft.log.last_log_time,  # microseconds since the epoch
-            # On a leader: the seconds by which log time is ahead of a majority's clocks, if it is far ahead.
-            "log_time_ahead": raft.log_time_ahead / 1_000_000,
-            "protocol_violations": state.violations,
-            "waiting_proposals": len(state.proposals),
-            "write_lock": _write_lock(state, now),
-            "members": members,
-            "former_members": former_members([configuration for _, configuration in raft.log.configurations]),
-        }
+        status = NodeStatus(
+            node_id=raft.node_id,
+            cluster_id=raft.configuration.cluster_id,
+            incarnation=raft.incarnation,
+            role=raft.role.name.lower(),
+            current_term=raft.current_term,
+            voted_for=raft.voted_for,
+            leader_id=raft.leader_id,
+            ineligible=raft.ineligible,
+            commit_index=raft.commit_index,
+            last_applied=raft.last_applied,
+            last_index=raft.log.last_index,
+            stable_index=raft.log.stable_index,
+            first_index=raft.log.first_index,
+            configuration_index=raft.configuration_index,
+            configuration=configuration_as_data(raft.configuration),
+            configuration_committed=raft.configuration_index <= raft.commit_index,
+            log_time=raft.log.last_log_time,
+            log_time_ahead=raft.log_time_ahead / 1_000_000,
+            protocol_violations=state.violations,
+            waiting_proposals=len(state.proposals),
+            write_lock=_write_lock(state, now),
+            members=members,
+            former_members=former_members([configuration for _, configuration in raft.log.configurations]),
+        )
         problems = [f"the disk is full: {state.disk_full}"] if state.disk_full else []
         if state.disk_stalled:
             problems.append(state.disk_stalled)
@@ -71,10 +71,9 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
     waits_for = getattr(machine, "waits_for", None)
     if waits_for is not None and (reason := waits_for()):
         problems.append(f"apply: {reason}")
-    status["problems"] = problems
-    status["warnings"] = []
-    status["database"] = getattr(machine, "release", "")
-    status["threads"] = {
+    status.problems = problems
+    status.database = getattr(machine, "release", "")
+    status.threads = {
         thread.name: {
             "doing": thread.doing,
             "seconds": round(max(0.0, now - thread.since), 3),
@@ -85,10 +84,10 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> dict[
     return status
 
 
-def former_members(history: list[Configuration]) -> dict[str, dict[str, Any]]:
+def former_members(history: list[Configuration]) -> dict[str, MemberStatus]:
     """Return the last known state of members removed since the log's base. An interrupted `raft replace` needs it."""
     return {
-        node_id: {"voter": node_id in {*past.all_voters, *past.goal_voters}, "priority": server.priority}
+        node_id: MemberStatus(voter=node_id in {*past.all_voters, *past.goal_voters}, priority=server.priority)
         for past in history
         for node_id, server in past.servers.items()
         if node_id not in history[-1].servers
@@ -122,7 +121,7 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
     }
 
 
-def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now: float) -> dict[str, Any]:
+def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now: float) -> MemberStatus:
     """Describe one member as this node sees it. The caller must hold the monitor."""
     raft = state.raft
     server = raft.configuration.servers[node_id]
@@ -132,25 +131,21 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
     heard_at = max(state.arrivals.get(node_id, -math.inf), progress.acked_at if progress else -math.inf)
     clock_errors = raft.leadership.clock_errors if raft.leadership else {}
     wrong_clocks = raft.leadership.wrong_clocks if raft.leadership else ()
-    return {
-        "address": server.address,
-        "incarnation": server.incarnation,
-        "priority": server.priority,
-        # Whether leadership may be transferred to it. Values that only a leader knows are None on other nodes.
-        "may_lead": raft.may_lead if is_own else progress.may_lead if progress else None,
-        "voter": raft.configuration.is_voter(node_id),
-        "learner": node_id in raft.configuration.learners,
-        # This node's commands that were not in the member's last hello.
-        "lacks": state.proposals.known_commands.lacking(node_id) if state.proposals.known_commands is not None else [],
-        "connected": is_own or (node_id in peers and peers[node_id].connected),
-        "last_error": peers[node_id].last_error if node_id in peers else "",
-        "last_contact": None if is_own or heard_at == -math.inf else round(now - heard_at, 3),
-        # The smoothed round-trip time from the leader, in seconds. It includes the peer's sync of new entries.
-        "round_trip": round(progress.round_trip, 6) if progress and progress.round_trip is not None else None,
-        # Seconds by which its wall clock is ahead of the median of the voters' clocks, and whether that is too much.
-        "clock_error": clock_errors[node_id] / 1_000_000 if node_id in clock_errors else None,
-        "has_wrong_clock": node_id in clock_errors and node_id in wrong_clocks,
-        "match_index": progress.match_index if progress else None,
-        "next_index": progress.next_index if progress else None,
-        "lag": raft.log.last_index - progress.match_index if progress else None,
-    }
+    return MemberStatus(
+        address=server.address,
+        incarnation=server.incarnation,
+        priority=server.priority,
+        may_lead=raft.may_lead if is_own else progress.may_lead if progress else None,
+        voter=raft.configuration.is_voter(node_id),
+        learner=node_id in raft.configuration.learners,
+        lacks=state.proposals.known_commands.lacking(node_id) if state.proposals.known_commands is not None else [],
+        connected=is_own or (node_id in peers and peers[node_id].connected),
+        last_error=peers[node_id].last_error if node_id in peers else "",
+        last_contact=None if is_own or heard_at == -math.inf else round(now - heard_at, 3),
+        round_trip=round(progress.round_trip, 6) if progress and progress.round_trip is not None else None,
+        clock_error=clock_errors[node_id] / 1_000_000 if node_id in clock_errors else None,
+        has_wrong_clock=node_id in clock_errors and node_id in wrong_clocks,
+        match_index=progress.match_index if progress else None,
+        next_index=progress.next_index if progress else None,
+        lag=raft.log.last_index - progress.match_index if progress else None,
+    )

@@ -74,7 +74,7 @@ class Component:
         return [thread.name for thread in self.threads if not thread.join(deadline - clock.monotonic())]
 
     def status(self) -> dict[str, Any]:
-        """Return items for the node's status, which merges the "problems" and "warnings" of all components."""
+        """Return fields of NodeStatus. The node merges the "problems" and "warnings" of all components."""
         return {}
 
     def requests(self) -> dict[str, Request]:

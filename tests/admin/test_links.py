@@ -4,9 +4,11 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog import conf
 from raftlog.admin import cluster, elections, links, members
+from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.cluster.status import Answer, summarize
 from raftlog.runtime import clock
 from raftlog.runtime.component import requests_of
@@ -44,8 +46,8 @@ def opened(pages, key):
 @pytest.fixture(autouse=True)
 def _report(monkeypatch):
     answer = Answer(None, "Connection refused")
-    known = {"members": {name: {"address": address, "voter": True} for name, address in MEMBERS.items()}}
-    report = summarize({"a": answer, "b": answer}, "a", known, MEMBERS) | {"here": "a", "health": "No voter is up."}
+    known = NodeStatus(members={name: MemberStatus(address=address, voter=True) for name, address in MEMBERS.items()})
+    report = replace(summarize({"a": answer, "b": answer}, "a", known, MEMBERS), health="No voter is up.")
     for module in (links, cluster, members, elections):
         monkeypatch.setattr(module, "report_of_cluster", lambda settings=None: report)
 

@@ -6,7 +6,9 @@ from types import SimpleNamespace
 import pytest
 from django.db import OperationalError
 from django.urls import clear_script_prefix, set_script_prefix
+from msgspec.structs import replace
 
+from raftlog.cluster.report import ClusterReport, MemberReport, MemberStatus
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.exceptions import ConfigurationChangeRefused
@@ -129,8 +131,8 @@ def test_viewers_share_the_answers_of_the_nodes_until_the_leader_changes(with_ad
     monkeypatch.setattr(elections, "ask", ask)
     monkeypatch.setattr(elections, "SHARED", 3600.0)
     monkeypatch.setattr(elections, "_shared", elections.SharedAnswer())
-    rows = [{"node_id": name, "address": f"ws://{name}", "reachable": name != "c"} for name in "abc"]
-    report = {"members": rows, "here": "a", "term": 2, "leader_id": "a"}
+    rows = [MemberReport(node_id=name, address=f"ws://{name}", reachable=name != "c") for name in "abc"]
+    report = ClusterReport(members=rows, here="a", term=2, leader_id="a")
     answers = []
     viewers = [
         threading.Thread(target=lambda: answers.append(elections.fragment_context(report)["terms"][0]["leader_id"]))
@@ -143,7 +145,7 @@ def test_viewers_share_the_answers_of_the_nodes_until_the_leader_changes(with_ad
         viewer.join(30)
     assert answers == ["a"] * 5
     assert sorted(asked, key=str) == [None, "ws://b"]
-    elections.fragment_context(report | {"term": 3, "leader_id": "b"})
+    elections.fragment_context(replace(report, term=3, leader_id="b"))
     assert len(asked) == 4
     monkeypatch.setattr(elections, "SHARED", 0.0)
     elections.fragment_context(report)
@@ -230,7 +232,7 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
     configuration = Configuration("c" * 32, {"a": Server("ws://a:1"), "c": Server("ws://c:1", priority=7)}, ("a", "c"))
     cluster = SimpleNamespace(
         configuration=configuration,
-        member=lambda node_id: {"voter": True},
+        member=lambda node_id: MemberStatus(voter=True),
         incarnation_at=lambda address, node_id: "folder-d",
         refuse_impossible=lambda target: None,
     )

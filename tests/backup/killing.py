@@ -152,7 +152,7 @@ def start_node():
     node = Node(load_settings())
     node.start()
     set_current_node(node)
-    wait_until(lambda: node.is_leader() and (now := node.status())["last_applied"] == now["last_index"], "it applied")
+    wait_until(lambda: node.is_leader() and (now := node.status()).last_applied == now.last_index, "it applied")
 
 
 def empty_host():

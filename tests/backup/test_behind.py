@@ -10,6 +10,7 @@ from django.core.management import CommandError, call_command
 from raftlog.backup import behind
 from raftlog.backup.empty import move_directory
 from raftlog.cluster.read_log import DirectorySource
+from raftlog.cluster.report import NodeStatus
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration, Server, configuration_as_data, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD
@@ -44,7 +45,7 @@ def member(replicated, tmp_path, settings, monkeypatch):
             if compacted_to:
                 storage.log.compact_to(load_raft_log(storage.log).base_at(compacted_to))
         well = {"node_id": name, "cluster_id": CLUSTER, "problems": [], "configuration_index": 1}
-        statuses[MEMBERS[name]] = well | status
+        statuses[MEMBERS[name]] = NodeStatus(**well | status)
 
     monkeypatch.setattr(behind, "fetch_status", fetch_status)
     monkeypatch.setattr(behind, "NodeSource", lambda settings, address: DirectorySource(tmp_path / address[5]))

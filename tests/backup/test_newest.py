@@ -11,6 +11,7 @@ from raftlog import conf
 from raftlog.backup import newest as module
 from raftlog.backup.newest import NewestBackup
 from raftlog.cluster.dates import date_sentences, dates_of
+from raftlog.cluster.report import ClusterReport, MemberReport
 from tests.waiting import wait_until
 
 CLUSTER_ID = "c" * 32
@@ -72,14 +73,14 @@ def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, sto
 def test_the_report_names_the_newest_backup_and_the_first_expiry_among_the_members():
     def row(node_id, made_at=None, **expiry):
         backup = None if made_at is None else {"made_at": made_at, "error": ""}
-        return {"node_id": node_id, "last_backup": backup, "certificate_expiry": expiry or None}
+        return MemberReport(node_id=node_id, last_backup=backup, certificate_expiry=expiry or None)
 
     rows = [row("a", 0, host=NOON + 9e6), row("b", NOON - 7200, host=NOON + 9e6, authority=NOON + 86400), row("c")]
-    assert date_sentences(dates_of(rows), NOON) == [
+    assert date_sentences(ClusterReport(**dates_of(rows)), NOON) == [
         "Last backup: 2 hours ago, at 2026-03-01 10:00 UTC.",
         "Certificates: the authority certificate of b expires in 1 day, at 2026-03-02 12:00 UTC.",
     ]
-    none, expired = date_sentences(dates_of([row("a", 0, host=NOON - 60)]), NOON)
+    none, expired = date_sentences(ClusterReport(**dates_of([row("a", 0, host=NOON - 60)])), NOON)
     assert "none found" in none
     assert "expired 1 minute ago" in expired
-    assert date_sentences(dates_of([row("a")]), NOON) == []
+    assert date_sentences(ClusterReport(**dates_of([row("a")])), NOON) == []

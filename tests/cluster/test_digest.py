@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog.cluster.digest import DIFFERENT, IDENTICAL, INCOMPLETE, ClusterDigest, difference_lines, report, sentence
+from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.exceptions import NodeUnavailable
 from raftlog.fingerprints.differences import ANSWERS, MAX_ROWS, Row, sum_rows
 from raftlog.fingerprints.digest import FAILED, Digest, PinnedReader
@@ -253,7 +254,7 @@ def test_noted_running_hashes_show_a_difference_though_the_node_answers_no_more(
 def test_a_member_that_has_failed_is_still_told_to_let_its_snapshot_go(monkeypatch):
     client = Mock(request=Mock(side_effect=[{}, NodeUnavailable("no answer"), NodeUnavailable("no answer")]))
     monkeypatch.setattr("raftlog.cluster.digest.connect", lambda *_: client)
-    with ClusterDigest(None, {"leader_id": "a", "members": {"a": {"voter": True, "address": ""}}}, [], 1) as digest:
+    with ClusterDigest(None, NodeStatus(leader_id="a", members={"a": MemberStatus(voter=True)}), [], 1) as digest:
         digest.begin()
         digest.follow(lambda members: None)
     assert [call.args[0] for call in client.request.call_args_list] == ["digest_prepare", "digest_status", "digest_end"]
@@ -264,7 +265,7 @@ def test_a_member_that_is_done_keeps_its_snapshot_while_a_slower_one_is_hashing(
     states = {"a": ["done"] * 3, "b": ["hashing", "hashing", "done"]}
     monkeypatch.setattr("raftlog.cluster.digest.connect", Mock())
     monkeypatch.setattr("raftlog.cluster.digest.POLL", 0)
-    status = {"leader_id": "a", "members": {name: {"voter": True, "address": ""} for name in states}}
+    status = NodeStatus(leader_id="a", members={name: MemberStatus(voter=True) for name in states})
     digest = ClusterDigest(None, status, [], 1)
     for member in digest.members:
         member.ask = lambda name, *_, left=states[member.node_id]: (

@@ -6,6 +6,7 @@ The last tests are about the latencies that the Cluster page shows.
 import pytest
 
 from raftlog.cluster.picture import picture
+from raftlog.cluster.report import ClusterReport, MemberReport
 from raftlog.cluster.status import health, kind_of
 from raftlog.node.live import group, quantiles
 from raftlog.runtime.measures import BUCKETS, Histogram, StageTimer
@@ -25,7 +26,7 @@ from raftlog.runtime.measures import BUCKETS, Histogram, StageTimer
     ],
 )
 def test_health_says_how_much_more_may_fail(voters, up, leader, text):
-    assert health({"voters": voters, "voters_up": up, "leader_id": leader}) == text
+    assert health(ClusterReport(voters=voters, voters_answering=up, voters_up=up, leader_id=leader)) == text
 
 
 @pytest.mark.parametrize(
@@ -38,12 +39,12 @@ def test_each_member_has_a_kind_while_one_replaces_another(node_id, kind):
 
 def row(node_id, **changes):
     about = {"node_id": node_id, "reachable": True, "up": True, "role": "follower", "kind": "voter", "silent": False}
-    return {**about, "links": {}, **changes}
+    return MemberReport(**about | changes)
 
 
 def test_a_link_that_only_one_side_has_is_down():
     rows = [row("a", links={"b": True}), row("b", links={"a": False}), row("c", reachable=False, up=False)]
-    drawn = picture({"members": rows, "leader_id": "a"})
+    drawn = picture(ClusterReport(members=rows, leader_id="a"))
     assert [link["kind"] for link in drawn["links"]] == ["down", "down", "down"]
     assert [node["state"] for node in drawn["nodes"]] == ["follower", "follower", "down"]
 
@@ -51,12 +52,12 @@ def test_a_link_that_only_one_side_has_is_down():
 def test_a_link_over_which_the_leader_hears_nothing_is_down():
     links = {"a": True, "b": True, "c": True}
     rows = [row("a", links=links), row("b", links=links, silent=True), row("c", links=links)]
-    drawn = picture({"members": rows, "leader_id": "a"})
+    drawn = picture(ClusterReport(members=rows, leader_id="a"))
     assert [link["kind"] for link in drawn["links"]] == ["down", "leads", "peers"]
 
 
 def test_labels_are_drawn_away_from_the_links():
-    drawn = picture({"members": [row("a"), row("b"), row("c")], "leader_id": "a"})
+    drawn = picture(ClusterReport(members=[row("a"), row("b"), row("c")], leader_id="a"))
     assert [node["label_y"] < 0 for node in drawn["nodes"]] == [True, False, False]
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from raftlog.cluster import members
 from raftlog.cluster.members import ChangeUnconfirmed, Cluster
+from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.consensus.configuration import Configuration, Server, configuration_as_data
 from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable
 from raftlog.runtime import clock
@@ -14,7 +15,7 @@ from raftlog.transport.client_messages import RequestFailed
 
 
 def test_a_change_after_which_no_majority_could_be_reached_is_refused():
-    reached = {"a": {"connected": True}, "b": {"connected": False}, "c": {"connected": True}}
+    reached = {node_id: MemberStatus(connected=node_id != "b") for node_id in "abc"}
     servers = {node_id: Server(f"ws://{node_id}:1") for node_id in "abc"}
     three = Configuration("c" * 32, servers, ("a", "b", "c"))
     cluster = types.SimpleNamespace(leader_id="a", members=reached, configuration=Configuration("c" * 32))
@@ -36,7 +37,7 @@ def test_a_change_after_which_no_majority_could_be_reached_is_refused():
     ],
 )
 def test_a_leader_without_an_answer_has_not_refused(monkeypatch, error, raised, words):
-    monkeypatch.setattr(members, "fetch_status", Mock(return_value={"role": "leader", "node_id": "a"}))
+    monkeypatch.setattr(members, "fetch_status", Mock(return_value=NodeStatus(role="leader", node_id="a")))
     monkeypatch.setattr(members, "ask", Mock(side_effect=error))
     with pytest.raises(raised, match=words):
         Cluster(Mock(members={})).request("change_members", {})
@@ -60,10 +61,10 @@ class Joining:
         if address:
             pulling = next(iter(self.steps[int(self.now) // 10 :]), None)
             pulling = pulling and {"step": "installing", "from": "a", "total": 99, "problem": ""} | pulling
-            return status | {"last_applied": 0 if pulling else 9, "snapshots": {"pulling": pulling}}
+            return NodeStatus(**status, last_applied=0 if pulling else 9, snapshots={"pulling": pulling})
         data = configuration_as_data(self.configuration)
         leading = {"role": "leader", "node_id": "a", "snapshots": {}, "configuration_committed": True}
-        return status | leading | {"configuration": data, "configuration_index": 9}
+        return NodeStatus(**status, **leading, configuration=data, configuration_index=9)
 
     def ask(self, settings, name, arguments, **options):
         self.asked.append((options["target"], name))

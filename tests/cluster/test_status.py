@@ -8,6 +8,7 @@ from django.template import loader
 from rich.console import Console
 
 from raftlog import conf
+from raftlog.cluster.ask import status_from_data
 from raftlog.exceptions import NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.management.raft import status as module
@@ -47,28 +48,28 @@ def asking(local, **remote):
         found = local if target is None else remote.get({v: k for k, v in ADDRESSES.items()}[target])
         if found is None:
             raise NodeUnavailable("connection refused")
-        return found
+        return status_from_data(found)
 
     return ask
 
 
 def test_the_report_names_the_leader_and_the_unreachable_member(config):
     report = module.collect(config, asking(status_of("a", applied=7), b=status_of("b", role="leader")))
-    assert report["exit_code"] == 0
-    assert report["leader_id"] == "b"
+    assert report.exit_code == 0
+    assert report.leader_id == "b"
     assert module.sentence(report) == "b leads in term 3."
-    assert module.health(report) == "2 of 3 up; none may fail."
-    rows = {row["node_id"]: row for row in report["members"]}
-    assert rows["a"]["behind"] == 3
-    assert not rows["c"]["reachable"]
-    assert "NodeUnavailable" in rows["c"]["error"]
+    assert report.health == "2 of 3 up; none may fail."
+    rows = {row.node_id: row for row in report.members}
+    assert rows["a"].behind == 3
+    assert not rows["c"].reachable
+    assert "NodeUnavailable" in rows["c"].error
 
 
 def test_the_report_names_the_newest_primary_even_without_a_leader(config):
-    assert module.collect(config, asking(status_of("a")))["primary"] is None
+    assert module.collect(config, asking(status_of("a"))).primary is None
     old, new = ({"node_id": name, "epoch": epoch, "address": f"host={name}"} for name, epoch in [("a", 2), ("b", 9)])
     report = module.collect(config, asking(status_of("a", primary=old), c=status_of("c", primary=new)))
-    assert report["primary"] == new
+    assert report.primary == new
     console = Console(file=io.StringIO(), width=200)
     console.print(module.rendered(report))
     assert "b is the primary since entry 9: host=b" in console.file.getvalue()
@@ -80,8 +81,8 @@ def test_a_host_of_the_settings_that_was_never_added_is_reported_even_if_it_is_d
     told = {"members": {name: {"address": address, "voter": True} for name, address in members.items()}}
     own, leader = (status_of(name, configuration=voters, **told) for name in members)
     report = module.collect(config, asking(own, b=leader | {"role": "leader"}))
-    assert report["voters"] == report["voters_up"] == 2
-    (condition,) = (each for each in report["conditions"] if each["node_id"] == "c")
+    assert report.voters == report.voters_up == 2
+    (condition,) = (each for each in report.conditions if each["node_id"] == "c")
     assert condition["name"] == "never_added"
     assert condition["steps"][-1]["run"].endswith(f"raft add c {ADDRESSES['c']}")
 
@@ -90,42 +91,42 @@ def test_a_voter_that_the_leader_does_not_hear_is_not_up(config):
     leader = status_of("b", role="leader")
     leader["members"]["a"]["last_contact"] = 6.2
     report = module.collect(config, asking(status_of("a", leader=""), b=leader, c=status_of("c")))
-    assert (report["voters_answering"], report["voters_up"]) == (3, 2)
-    assert module.health(report) == "2 of 3 up; none may fail."
-    assert [row["node_id"] for row in report["members"] if row["silent"]] == ["a"]
+    assert (report.voters_answering, report.voters_up) == (3, 2)
+    assert report.health == "2 of 3 up; none may fail."
+    assert [row.node_id for row in report.members if row.silent] == ["a"]
 
 
 def test_an_election_and_a_lost_majority_are_reported_differently(config):
     candidates = asking(status_of("a", role="candidate", leader=""), b=status_of("b", leader=""))
     report = module.collect(config, candidates)
-    assert (report["exit_code"], report["leader_id"]) == (1, None)
-    assert "election is in progress" in module.health(report)
+    assert (report.exit_code, report.leader_id) == (1, None)
+    assert "election is in progress" in report.health
     report = module.collect(config, asking(status_of("a", leader="")))
-    assert (report["exit_code"], report["majority"]) == (1, False)
-    assert module.health(report).startswith("1 of 3 up: no majority, nothing can be written")
+    assert (report.exit_code, report.majority) == (1, False)
+    assert report.health.startswith("1 of 3 up: no majority, nothing can be written")
 
 
 def test_a_deposed_leader_of_an_older_term_is_not_the_leader(config):
     report = module.collect(
         config, asking(status_of("a", role="leader", term=2), b=status_of("b", role="leader", term=3))
     )
-    assert report["leader_id"] == "b"
+    assert report.leader_id == "b"
 
 
 def test_the_exit_code_is_1_for_a_leader_without_a_majority(config):
     report = module.collect(config, asking(status_of("a", role="leader", leader="a")))
-    assert report["exit_code"] == 1
-    assert "nothing can be written" in module.health(report)
+    assert report.exit_code == 1
+    assert "nothing can be written" in report.health
 
 
 def test_the_members_of_the_settings_are_asked_where_the_local_node_is_down(config):
     report = module.collect(config, asking(None, b=status_of("b", role="leader"), c=status_of("c")))
-    assert (report["exit_code"], report["leader_id"]) == (0, "b")
+    assert (report.exit_code, report.leader_id) == (0, "b")
 
 
 def test_the_report_says_that_no_member_answers(config):
     report = module.collect(config, asking(None))
-    assert report["exit_code"] == 2
+    assert report.exit_code == 2
     assert "raft run" in module.sentence(report)
 
 
@@ -133,8 +134,8 @@ def test_members_that_the_log_knows_are_asked_and_learners_do_not_vote(config):
     local = status_of("a", role="leader", leader="a")
     local["members"]["d"] = {"address": ADDRESSES["c"], "voter": False, "learner": True, "last_contact": None, "lag": 4}
     report = module.collect(config, asking(local, b=status_of("b")))
-    assert report["voters"] == 3
-    assert {row["node_id"]: row["lag"] for row in report["members"]}["d"] == 4
+    assert report.voters == 3
+    assert {row.node_id: row.lag for row in report.members}["d"] == 4
 
 
 def test_the_table_and_the_json_say_the_same(config):
@@ -209,8 +210,8 @@ def test_a_node_of_another_version_may_leave_out_any_key_of_its_status(with_admi
         report = module.collect(config, asking(local, b=remote))
         module.show(report, Output(text))
         assert "reach" in text.getvalue()
-        rows = {row["node_id"]: row for row in report["members"]}
-        assert [rows["a"]["reachable"], rows["b"]["reachable"], rows["c"]["reachable"]] == [True, True, False]
+        rows = {row.node_id: row for row in report.members}
+        assert [rows["a"].reachable, rows["b"].reachable, rows["c"].reachable] == [True, True, False]
         page = loader.render_to_string("admin/raftlog/cluster/_cluster.html", fragment_context(report))
         assert page.count("cannot be reached") >= 2  # the picture and the table say so of c
         assert ("unknown" in page) is (lacking == "role")

@@ -7,6 +7,7 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.test import override_settings
 
+from raftlog.cluster.report import NodeStatus
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import NodeUnavailable
@@ -74,7 +75,7 @@ def test_subcommands_that_replace_data_refuse_a_running_node(settings_of, monkey
 
 
 def test_backups_by_cron_are_made_by_the_leader_alone(settings_of, monkeypatch):
-    monkeypatch.setattr(backup, "fetch_status", lambda settings: {"role": "follower"})
+    monkeypatch.setattr(backup, "fetch_status", lambda settings: NodeStatus(role="follower"))
     with settings_of():
         code, output = raft("backup", "--storage", "default", "--if-leader", "--json")
     assert code == backup.NOT_LEADER == 3
@@ -130,7 +131,7 @@ def test_a_member_that_is_there_at_a_new_address_is_not_taken_for_lost(tmp_path,
             raise NodeUnavailable("refused")
         if hangs:
             raise NodeUnavailable("no answer within the time limit (close code 4408)")
-        return {"node_id": "c", "cluster_id": "c" * 32}
+        return NodeStatus(node_id="c", cluster_id="c" * 32)
 
     monkeypatch.setattr(recover, "fetch_status", fetch_status)
     folder_of("a", tmp_path / "a", 9)

@@ -8,6 +8,7 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from raftlog.cluster import members
+from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.consensus.configuration import Configuration, Server, configuration_as_data, configuration_from_data
 from raftlog.consensus.membership import _joint
 from raftlog.node.status import former_members
@@ -33,20 +34,23 @@ class Leader:
             raise Killed
         if address:
             indices = dict.fromkeys(("last_applied", "commit_index", "stable_index"), 9)
-            return {"node_id": address[5], "cluster_id": "", "incarnation": NEW, "healthy": True, **indices}
+            return NodeStatus(node_id=address[5], cluster_id="", incarnation=NEW, healthy=True, **indices)
         if self.coming:
             self.history.append(self.coming.pop(0))
         now = self.history[-1]
-        return {
-            "role": "leader",
-            "node_id": "a",
-            "configuration": configuration_as_data(now),
-            "configuration_index": len(self.history),
-            "configuration_committed": True,
-            "last_index": 9,
-            "members": {name: {"voter": now.is_voter(name), "priority": s.priority} for name, s in now.servers.items()},
-            "former_members": former_members(self.history),
-        }
+        return NodeStatus(
+            role="leader",
+            node_id="a",
+            configuration=configuration_as_data(now),
+            configuration_index=len(self.history),
+            configuration_committed=True,
+            last_index=9,
+            members={
+                name: MemberStatus(voter=now.is_voter(name), priority=s.priority, connected=True)
+                for name, s in now.servers.items()
+            },
+            former_members=former_members(self.history),
+        )
 
     def ask(self, settings, name, arguments, **options):
         assert not self.coming, "another change is under way"

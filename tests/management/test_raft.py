@@ -16,6 +16,7 @@ from django.db import DatabaseError, OperationalError
 from django.test import override_settings
 
 from raftlog import conf
+from raftlog.cluster.report import NodeStatus
 from raftlog.exceptions import (
     AddressInUse,
     DatabaseExchanged,
@@ -277,7 +278,7 @@ def test_a_port_in_use_by_another_process_is_named(settings, monkeypatch):
 def test_peers_that_are_down_are_warnings_and_a_wrong_one_fails(settings):
     def ask(address):
         if address == MEMBERS["b"]:
-            return {"node_id": "x", "role": "follower"}
+            return NodeStatus(node_id="x", role="follower")
         raise HandshakeRefused(4401, "wrong secret key")
 
     rows = {row[0]: row for row in check.peer_rows(settings, ask)}

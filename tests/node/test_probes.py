@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+from raftlog.cluster.report import NodeStatus
 from raftlog.node import probes
 from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, READYZ
 from raftlog.node.probes import Probes
@@ -20,7 +21,7 @@ async def project(scope, receive, send):
 
 
 def make(token="", problems=(), obstacles=list, read=None):
-    parts = {"status": lambda: {"problems": problems}, "obstacles": obstacles, "metrics": lambda: "metrics"}
+    parts = {"status": lambda: NodeStatus(problems=problems), "obstacles": obstacles, "metrics": lambda: "metrics"}
     return Probes(project, token=token, read=read, **parts)
 
 

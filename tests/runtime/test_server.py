@@ -165,7 +165,7 @@ def test_proposals_are_applied_once_a_full_disk_has_room():
         answered = threading.Event()
         cluster.servers[leader].propose(cluster.payloads(), 30.0, lambda outcomes: answered.set())
         cluster.wait(lambda: cluster.servers[leader].state.disk_full, "the disk is noticed to be full")
-        assert any("disk is full" in problem for problem in node_status(cluster.servers[leader])["problems"])
+        assert any("disk is full" in problem for problem in node_status(cluster.servers[leader]).problems)
         for store in cluster.log_stores.values():
             store.full = False
         assert answered.wait(20)
@@ -213,7 +213,7 @@ def test_a_leader_whose_log_is_found_damaged_hands_over_and_goes_on():
         others = [node_id for node_id in cluster.ids if node_id != leader]
         cluster.leader(among=others)
         status = node_status(cluster.servers[leader])
-        assert any("offset 512" in problem and "raft repair" in problem for problem in status["problems"])
+        assert any("offset 512" in problem and "raft repair" in problem for problem in status.problems)
         assert {outcome.status for outcome in cluster.propose(leader, cluster.payloads(3))} == {APPLIED}
 
 
@@ -245,7 +245,7 @@ def test_a_leader_that_withdraws_hands_leadership_over_and_refuses():
         for other in others:
             assert [outcome.status for outcome in cluster.propose(other, cluster.payloads())] == [APPLIED]
             assert cluster.read_index(other, 10)[0] > 0
-        assert node_status(server)["problems"] == [REASON]
+        assert node_status(server).problems == [REASON]
         # The diverged node still votes as a follower, so that one of the others may fail.
         one, other = others
         cluster.wait(

@@ -4,6 +4,7 @@ import pytest
 from django.template import Context
 
 from raftlog.admin.links import templates
+from raftlog.cluster.report import MemberReport
 
 
 def render(text, **values):
@@ -41,6 +42,6 @@ def test_a_size_that_the_template_does_not_find_is_a_dash():
     ],
 )
 def test_the_page_shows_the_snapshot_that_a_member_pulls_or_makes(snapshots, shown):
-    row = {"node_id": "a", "snapshots": snapshots}
+    row = MemberReport(node_id="a", snapshots=snapshots)
     page = templates().get_template("admin/raftlog/cluster/_cluster.html")
     assert shown in page.render(Context({"report": {"members": [row]}}))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final
+from typing import Final
 
 from raftlog.client.exceptions import NotReplicable
 from raftlog.cluster.ask import ask, fetch_status
@@ -21,11 +21,11 @@ TIMEOUT: Final = 2.0  # seconds
 def require(settings: Settings, modules: Iterable[str]) -> None:
     """Raise NotReplicable if a host lacks one of the modules. Hosts that do not respond are skipped."""
     try:
-        members: dict[str, Any] = fetch_status(settings, timeout=TIMEOUT)["members"]
+        members = fetch_status(settings, timeout=TIMEOUT).members
     except (RaftlogError, OSError):
         return  # the local node is not responding, so the proposal will fail and report that
     with ThreadPoolExecutor(max_workers=min(16, len(members))) as pool:
-        answers = pool.map(lambda member: _modules_of(settings, member["address"]), members.values())
+        answers = pool.map(lambda member: _modules_of(settings, member.address), members.values())
     for name, found in zip(members, answers, strict=True):
         if found is not None and (lacking := {module.lower() for module in modules} - found):
             raise NotReplicable(

@@ -172,7 +172,7 @@ def _vacuum(transaction: Transaction, alias: str) -> None:
         except (SnapshotError, OSError) as error:
             raise sqlite3.OperationalError(str(error)) from error
         return
-    results = transaction.lock.outside(vacuum_members, settings, status, status["members"], lambda *_: None)
+    results = transaction.lock.outside(vacuum_members, settings, status, status.members, lambda *_: None)
     for node_id, result in results.items():
         if result["error"] and node_id == settings.node_id:
             raise sqlite3.OperationalError(result["error"])

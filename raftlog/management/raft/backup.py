@@ -75,7 +75,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         show(options["file"], output)
     elif options["verify"]:
         verify(settings, options, output)
-    elif options["if_leader"] and fetch_status(settings)["role"] != "leader":
+    elif options["if_leader"] and fetch_status(settings).role != "leader":
         output.line(f"Skipped: {settings.node_id} is not the leader.")
         output.result({"done": False, "node_id": settings.node_id})
         return NOT_LEADER

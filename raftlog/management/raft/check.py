@@ -30,6 +30,7 @@ from raftlog.backup.elsewhere import find_member
 from raftlog.backup.local_state import find_local_state
 from raftlog.checks import TAG
 from raftlog.cluster.ask import fetch_status
+from raftlog.cluster.report import NodeStatus
 from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
@@ -140,7 +141,7 @@ def port_row(settings: Settings) -> Row:
     return ("port", OK, f"{host}:{port} is free")
 
 
-def peer_rows(settings: Settings, ask: Callable[[str], dict[str, Any]]) -> list[Row]:
+def peer_rows(settings: Settings, ask: Callable[[str], NodeStatus]) -> list[Row]:
     rows: list[Row] = []
     for node_id, address in settings.members.items():
         if node_id == settings.node_id:
@@ -151,15 +152,15 @@ def peer_rows(settings: Settings, ask: Callable[[str], dict[str, Any]]) -> list[
             text = str(error)
             rows.append((f"peer {node_id}", WARNING, text if address in text else f"{address}: {text}"))
             continue
-        right = status["node_id"] == node_id
-        detail = f"{address}: {status['role']}" if right else f"{address} is node {status['node_id']}: fix MEMBERS"
+        right = status.node_id == node_id
+        detail = f"{address}: {status.role}" if right else f"{address} is node {status.node_id}: fix MEMBERS"
         rows.append((f"peer {node_id}", OK if right else FAILED, detail))
     return rows
 
 
 def check_servers(settings: Settings, timeout: float) -> tuple[list[Row], MissingLines]:
     """Test each member's PostgreSQL server from each other host."""
-    logged = {node_id: each["address"] for node_id, each in in_directory(settings).get("members", {}).items()}
+    logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
     members = {**(logged or settings.members), settings.node_id: settings.address}
     if not database_access.is_needed(settings, members):
         return [], {}

@@ -38,13 +38,13 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     cluster = Cluster(load_settings())
-    if "snapshots" not in cluster.status:
+    if cluster.status.snapshots is None:
         raise CommandError("This cluster has no database, so its log is the only copy of the data and must be kept.")
-    index = cluster.status["commit_index"]
-    down = ", ".join(node_id for node_id, member in cluster.members.items() if not member["connected"])
+    index = cluster.status.commit_index
+    down = ", ".join(node_id for node_id, member in cluster.members.items() if not member.connected)
     warning = f" {down} cannot be reached, and may need a snapshot afterwards." if down else ""
     confirm(output, f"Remove the entries up to {index:,} from the log of every node?{warning}", options)
-    addresses = {node_id: member.get("found_at") or member["address"] for node_id, member in cluster.members.items()}
+    addresses = {node_id: member.found_at or member.address for node_id, member in cluster.members.items()}
     before = nodes = {node_id: compact(cluster.settings, address, index) for node_id, address in addresses.items()}
     deadline = clock.monotonic() + options["timeout"]
     with output.progress("compacted nodes", counts=ITEMS) as on_progress:
@@ -69,7 +69,7 @@ def compact(settings: Settings, address: str, index: int) -> dict[str, Any]:
         ask(settings, "compact_log", {"index": index}, target=address, timeout=5.0)
     except (RaftlogError, OSError) as error:
         return {"compacted": False, "first_index": None, "bytes": None, "reason": str(error)}
-    log = status["snapshots"]["compaction"]
+    log = (status.snapshots or {})["compaction"]
     is_done = log["first_index"] > index
     reason = "" if is_done else log["problem"] or f"kept for {log['kept_for'] or 'entries that have not arrived yet'}"
     return {"compacted": is_done, "first_index": log["first_index"], "bytes": log["log_bytes"], "reason": reason}

@@ -60,14 +60,14 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
             problem = f"{settings.node_id}: {error}"
             if wanted:
                 raise CommandError(f"{problem}. Start this node, or choose another one.") from error
-    rows = report_of_cluster(settings)["members"]
-    if wanted and wanted not in [row["node_id"] for row in rows]:
-        raise CommandError(f"{wanted} is not a member. Choose one of {', '.join(row['node_id'] for row in rows)}.")
+    rows = report_of_cluster(settings).members
+    if wanted and wanted not in [row.node_id for row in rows]:
+        raise CommandError(f"{wanted} is not a member. Choose one of {', '.join(row.node_id for row in rows)}.")
     for row in rows:
-        if row["node_id"] == wanted or (not wanted and row["reachable"]):
+        if row.node_id == wanted or (not wanted and row.reachable):
             try:
-                key = ask(settings, "make_page_key", target=row["address"], timeout=TIMEOUT)
-                return row["node_id"], row["address"], str(key)
+                key = ask(settings, "make_page_key", target=row.address, timeout=TIMEOUT)
+                return row.node_id, row.address, str(key)
             except (RaftlogError, OSError) as error:
-                problem = f"{row['node_id']}: {error}"
+                problem = f"{row.node_id}: {error}"
     raise CommandError(f"No node can serve the dashboard ({problem}). Start one with `manage.py raft run`.")

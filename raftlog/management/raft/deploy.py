@@ -63,7 +63,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings, choices = load_settings(), _choices(options)
-    logged = {node_id: each["address"] for node_id, each in in_directory(settings).get("members", {}).items()}
+    logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
     planned = plan(settings, settings.members | logged, choices)
     files = render_files(planned, service_environment(options["env"]))
     paths = {choices.output / name: text for name, text in files.items()}

@@ -35,6 +35,7 @@ from raftlog.cluster.digest import (
     sentence,
 )
 from raftlog.cluster.entries import plain
+from raftlog.cluster.report import MemberStatus
 from raftlog.conf import Settings, load_settings
 from raftlog.management.output import ITEMS, Output, table
 from raftlog.state_machine.files.media import is_configured
@@ -57,7 +58,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         found = report(digest)
     compared = [node_id for node_id, node in found["nodes"].items() if not node["error"]]
     checks_files = is_configured() and not options["tables"]
-    files = {each: changed_files(settings, status["members"][each]) for each in compared if checks_files}
+    files = {each: changed_files(settings, status.members[each]) for each in compared if checks_files}
     files = {node_id: changed for node_id, changed in files.items() if changed["count"]}
     exit_code = DIFFERENT if files else found["exit_code"]
     output.result(plain(found | {"files": files, "exit_code": exit_code}))
@@ -66,8 +67,8 @@ def run(options: dict[str, Any], output: Output) -> int:
     return int(exit_code)
 
 
-def changed_files(settings: Settings, member: dict[str, Any]) -> Any:
-    return ask(settings, "changed_files", target=member.get("found_at") or member["address"], timeout=FILES_TIMEOUT)
+def changed_files(settings: Settings, member: MemberStatus) -> Any:
+    return ask(settings, "changed_files", target=member.found_at or member.address, timeout=FILES_TIMEOUT)
 
 
 def show_files(files: dict[str, Any], output: Output) -> None:

@@ -79,13 +79,11 @@ def run(options: dict[str, Any], output: Output) -> None:
 def _why_needed(settings: Settings) -> str:
     """A drained voter does not count, because it is about to be stopped."""
     report = collect(settings, partial(fetch_status, settings, timeout=ANSWER_TIMEOUT), ANSWER_TIMEOUT)
-    voters = [row for row in report["members"] if row["kind"] in ("voter", "leaving")]
-    if settings.node_id not in (row["node_id"] for row in voters if row["up"]):
+    voters = [row for row in report.members if row.kind in ("voter", "leaving")]
+    if settings.node_id not in (row.node_id for row in voters if row.up):
         return ""
-    others = [row for row in voters if row["node_id"] != settings.node_id]
-    missing = {
-        row["node_id"]: "drained" if row["drained"] else "not up" for row in others if row["drained"] or not row["up"]
-    }
+    others = [row for row in voters if row.node_id != settings.node_id]
+    missing = {row.node_id: "drained" if row.drained else "not up" for row in others if row.drained or not row.up}
     left, needed = len(others) - len(missing), len(voters) // 2 + 1
     if left >= needed:
         return ""
@@ -110,10 +108,10 @@ def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
         status = fetch_status(settings, timeout=ANSWER_TIMEOUT)
     except NodeUnavailable:
         return ""  # it fails its probe already, and reads the marker when it starts
-    if status["role"] == "leader" and not may_lead:
+    if status.role == "leader" and not may_lead:
         return "no other voter has taken over leadership. The host stays drained. See `manage.py raft status`."
-    is_primary = (status.get("primary") or {}).get("node_id") == settings.node_id
-    has_other_leader = status.get("leader_id") not in ("", settings.node_id)
+    is_primary = (status.primary or {}).get("node_id") == settings.node_id
+    has_other_leader = status.leader_id not in ("", settings.node_id)
     if is_primary and (has_other_leader or not may_lead):  # only another leader can take that role over
         return (
             f"{settings.node_id} is still the primary, so transactions run on its database server. The host stays "

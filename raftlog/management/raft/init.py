@@ -133,7 +133,7 @@ def next_steps(settings: Settings) -> list[dict[str, str]]:
     others = {node_id: address for node_id, address in settings.members.items() if node_id != here}
     for node_id, address in others.items():
         try:
-            cluster_id = fetch_status(settings, address)["cluster_id"]
+            cluster_id = fetch_status(settings, address).cluster_id
         except (RaftlogError, OSError):
             steps.append(raft_step(node_id, "run"))
             continue

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 from django.core.management.base import CommandParser
 
 from raftlog.cluster.members import Cluster, describe, tolerance
@@ -66,20 +67,18 @@ def run(options: dict[str, Any], output: Output) -> None:
     configuration = cluster.configuration
     rows = []
     for node_id, member in cluster.members.items():
-        role = "voter" if member["voter"] else "learner"
+        role = "voter" if member.voter else "learner"
         if node_id in configuration.goal_voters and node_id not in configuration.voters:
             role = "learner, becoming a voter"
         elif configuration.goal_members and node_id not in configuration.goal_members:
             role = f"{role}, leaving"
         is_leader = node_id == cluster.leader_id
-        connected = is_leader or member["connected"]
-        may_lead = member["may_lead"] if member["voter"] else None
-        rows.append(
-            [node_id, role, is_leader, member["priority"], may_lead, connected, member["lag"], member["address"]]
-        )
+        connected = is_leader or member.connected
+        may_lead = member.may_lead if member.voter else None
+        rows.append([node_id, role, is_leader, member.priority, may_lead, connected, member.lag, member.address])
     output.result(
-        {"leader_id": cluster.leader_id, "index": cluster.status["configuration_index"]}
-        | {"configuration": cluster.status["configuration"], "members": cluster.members}
+        {"leader_id": cluster.leader_id, "index": cluster.status.configuration_index}
+        | {"configuration": cluster.status.configuration, "members": msgspec.to_builtins(cluster.members)}
     )
     output.line(f"{tolerance(len(configuration.voters))}: {describe(configuration)}", style="bold")
     output.show(table(COLUMNS, rows))

@@ -122,7 +122,7 @@ def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:
                     f"{node_id} may not be gone: {error}. Stop its process or shut down its host first."
                 ) from error
             continue
-        if status["node_id"] == node_id and status["cluster_id"] == plan.configuration.cluster_id:
+        if status.node_id == node_id and status.cluster_id == plan.configuration.cluster_id:
             raise SurvivorError(
                 f"{node_id} is not gone: it responds at {address}. Start this node too and check `raft status`. "
                 f"Otherwise, stop {node_id} permanently or pass it as a --survivor."

@@ -163,8 +163,8 @@ def describe_leader(settings: Settings, others: list[str], timeout: float) -> st
             status = fetch_status(settings, address, timeout=timeout)
         except (RaftlogError, OSError):
             continue
-        if status["leader_id"] not in ("", settings.node_id):
-            return f"{status['leader_id']} is the leader, so the lost entries can be fetched again."
+        if status.leader_id not in ("", settings.node_id):
+            return f"{status.leader_id} is the leader, so the lost entries can be fetched again."
     return "No leader is reachable. The lost entries will be fetched once the other nodes have elected one."
 
 
@@ -254,8 +254,8 @@ def healthy_peers(settings: Settings) -> tuple[list[str], list[str]]:
         except (RaftlogError, OSError) as error:
             reasons.append(f"{node_id}: {error}")
             continue
-        if status["healthy"]:
+        if status.healthy:
             healthy.append(node_id)
         else:
-            reasons.append(f"{node_id}: {'; '.join(status['problems'])}")
+            reasons.append(f"{node_id}: {'; '.join(status.problems)}")
     return healthy, reasons

@@ -35,12 +35,12 @@ def run(options: dict[str, Any], output: Output) -> None:
     cluster = settled_cluster(options, output)
     old, new, address = options["node_id"], options["by"] or options["node_id"], options["address"]
     member, before = cluster.present_or_former_member(old), cluster.configuration
-    server = Server(address, cluster.incarnation_at(address, new), member["priority"])
+    server = Server(address, cluster.incarnation_at(address, new), member.priority)
     # An interrupted run may have removed the old member, or added the new one as well.
     is_there = old in before.servers and before.servers[old].incarnation != server.incarnation
     without = before.without(old) if is_there else before
-    target = without.with_server(new, server, voter=member["voter"])
-    steps = [without, target] if is_there and old == new and member["voter"] else [target]
+    target = without.with_server(new, server, voter=member.voter)
+    steps = [without, target] if is_there and old == new and member.voter else [target]
     if target != before:
         cluster.refuse_impossible(steps[0])
         confirm(output, f"Replace {old} with {new} at {address}? Currently {tolerance(len(before.voters))}.", options)

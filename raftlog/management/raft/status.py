@@ -43,6 +43,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
+import msgspec
 from django.core.management.base import CommandParser
 from rich.console import Group, RenderableType
 from rich.filesize import decimal
@@ -52,10 +53,10 @@ from rich.text import Text
 from raftlog.cluster import reach
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.dates import date_sentences
+from raftlog.cluster.report import ClusterReport, MemberReport
 from raftlog.cluster.status import (
     collect,
     feature_sentence,
-    health,
     milliseconds,
     primary_sentence,
     role_word,
@@ -80,7 +81,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     report = poll()
     if not options["watch"]:
         show(report, output)
-        return int(report["exit_code"])
+        return report.exit_code
     # On a terminal, the table is redrawn in place. Otherwise, each one is printed after the last.
     screen = Live(console=output.console, auto_refresh=False) if output.is_terminal else nullcontext()
     with suppress(KeyboardInterrupt), screen as live:
@@ -91,15 +92,15 @@ def run(options: dict[str, Any], output: Output) -> int:
                 show(report, output)
             clock.sleep(1)
             report = poll()
-    return int(report["exit_code"])
+    return report.exit_code
 
 
-def show(report: dict[str, Any], output: Output) -> None:
-    output.result(report)
+def show(report: ClusterReport, output: Output) -> None:
+    output.result(msgspec.to_builtins(report))
     output.show(rendered(report))
 
 
-def rendered(report: dict[str, Any]) -> RenderableType:
+def rendered(report: ClusterReport) -> RenderableType:
     """Render a health summary, the table of members, and anything that needs attention."""
     columns = [
         "node",
@@ -119,59 +120,59 @@ def rendered(report: dict[str, Any]) -> RenderableType:
     ]
     rows = [
         [
-            row["node_id"],
+            row.node_id,
             role_of(row),
-            row["current_term"],
-            row["commit_index"],
-            row["last_applied"],
-            row["behind"],
-            row["backlog"],
-            row["last_contact"],
-            milliseconds(row["round_trip"]),
-            size(row["log_bytes"]),
-            *(size((row["disk"] or {}).get(name)) for name in ("taken", "free")),
+            row.current_term,
+            row.commit_index,
+            row.last_applied,
+            row.behind,
+            row.backlog,
+            row.last_contact,
+            milliseconds(row.round_trip),
+            size(row.log_bytes),
+            *(size((row.disk or {}).get(name)) for name in ("taken", "free")),
             snapshot_progress(row),
-            row["address"],
+            row.address,
         ]
-        for row in report["members"]
+        for row in report.members
     ]
-    summary = " ".join(filter(None, [sentence(report), health(report), write_lock_sentence(report)]))
+    summary = " ".join(filter(None, [sentence(report), report.health, write_lock_sentence(report)]))
     shown = Foldable(columns, rows, at=columns.index("trip"))
     dates = date_sentences(report, clock.wall_microseconds() / 1e6)
     sentences = [primary_sentence(report), feature_sentence(report), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
-    return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report["conditions"]))
+    return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
 
 
-def links(report: dict[str, Any]) -> list[RenderableType]:
+def links(report: ClusterReport) -> list[RenderableType]:
     """A table of which node can connect to which, unless all can. A dash means that it is unknown."""
-    rows = report["members"]
-    if not any(error for row in rows for error in row["reaches"].values()):
+    rows = report.members
+    if not any(error for row in rows for error in row.reaches.values()):
         return []
-    names = [row["node_id"] for row in rows]
+    names = [row.node_id for row in rows]
     found = [
-        {peer: reach.WORDS[reach.cause_of(error)] if error else "ok" for peer, error in row["reaches"].items()}
+        {peer: reach.WORDS[reach.cause_of(error)] if error else "ok" for peer, error in row.reaches.items()}
         for row in rows
     ]
     cells = [[f"from {name}", *map(words.get, names)] for name, words in zip(names, found, strict=True)]
     return [table(["connections", *(f"to {name}" for name in names)], cells)]
 
 
-def releases(report: dict[str, Any]) -> list[Text]:
+def releases(report: ClusterReport) -> list[Text]:
     """A line for each database release, with the hosts that have it."""
     hosts: dict[str, list[str]] = {}
-    for row in report["members"]:
-        if row["database"]:
-            hosts.setdefault(row["database"], []).append(row["node_id"])
+    for row in report.members:
+        if row.database:
+            hosts.setdefault(row.database, []).append(row.node_id)
     return [Text(f"{release} on {', '.join(names)}") for release, names in hosts.items()]
 
 
-def role_of(row: dict[str, Any]) -> str:
+def role_of(row: MemberReport) -> str:
     """A member's role, and its kind unless it is a voter."""
-    if not row["reachable"]:
+    if not row.reachable:
         return "unreachable"
-    kind = row["kind"]
-    role = role_word(row["role"])
+    kind = row.kind
+    role = role_word(row.role)
     return f"{role}, {kind}" if kind and kind != "voter" else role
 
 
@@ -179,7 +180,7 @@ def size(count: int | None) -> str | None:
     return None if count is None else decimal(count)
 
 
-def snapshot_progress(row: dict[str, Any]) -> str | None:
+def snapshot_progress(row: MemberReport) -> str | None:
     snapshot = snapshot_of(row)
     if snapshot is None:
         return None

@@ -37,7 +37,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(load_settings())
-    ahead = cluster.status["log_time_ahead"]
+    ahead = cluster.status.log_time_ahead
     summary = f"log time is {format_duration(ahead)} ahead of the clocks of a majority"
     if not options["set_back"]:
         _show(cluster, output, summary if ahead else "log time is correct")
@@ -51,14 +51,14 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 
 def _show(cluster: Cluster, output: Output, summary: str) -> None:
-    log_time = datetime.fromtimestamp(cluster.status["log_time"] / 1_000_000, UTC)
-    members = {node_id: member["clock_error"] for node_id, member in cluster.members.items()}
+    log_time = datetime.fromtimestamp(cluster.status.log_time / 1_000_000, UTC)
+    members = {node_id: member.clock_error for node_id, member in cluster.members.items()}
     output.result(
         {
             "log_time": log_time.isoformat(),
-            "ahead": cluster.status["log_time_ahead"],
+            "ahead": cluster.status.log_time_ahead,
             "clock_errors": members,
-            "wrong": [node_id for node_id, member in cluster.members.items() if member["has_wrong_clock"]],
+            "wrong": [node_id for node_id, member in cluster.members.items() if member.has_wrong_clock],
         }
     )
     rows = [(node_id, "unknown" if error is None else f"{error:+.3f} s") for node_id, error in members.items()]

@@ -57,12 +57,12 @@ def run(options: dict[str, Any], output: Output) -> None:
         cluster.refresh()
     _wait_for_primary(cluster, deadline, options["timeout"])
     output.result({"leader_id": cluster.leader_id, "changed": True})
-    output.line(f"{cluster.leader_id} leads in term {cluster.status['current_term']}", style="green")
+    output.line(f"{cluster.leader_id} leads in term {cluster.status.current_term}", style="green")
 
 
 def _wait_for_primary(cluster: Cluster, deadline: float, timeout: float) -> None:
     """Wait until the leader is also the primary, if the cluster has one."""
-    while (primary := cluster.status.get("primary")) and primary["node_id"] != cluster.leader_id:
+    while (primary := cluster.status.primary) and primary["node_id"] != cluster.leader_id:
         if clock.monotonic() >= deadline:
             raise CommandError(
                 f"{cluster.leader_id} leads, but {primary['node_id']} is still the primary after {timeout:g} s, so "

@@ -40,6 +40,6 @@ def run(options: dict[str, Any], output: Output) -> None:
     node_id = options["node_id"]
     member, before = cluster.member(node_id), cluster.configuration
     server = msgspec.structs.replace(before.servers[node_id], **changes)
-    apply_configurations(cluster, [before.with_server(node_id, server, voter=member["voter"])], options, output)
+    apply_configurations(cluster, [before.with_server(node_id, server, voter=member.voter)], options, output)
     output.result({"node_id": node_id, "address": server.address, "priority": server.priority})
     output.line(f"{node_id} has address {server.address} and priority {server.priority}", style="green")

@@ -39,11 +39,11 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
     status = find_members(settings)
-    if "vacuum" not in status or not status["members"]:
-        raise CommandError(f"{status['node_id']} has no replicated database to vacuum. See `manage.py raft status`.")
-    node_ids = list(dict.fromkeys(options["node_ids"] or status["members"]))
-    if unknown := [node_id for node_id in node_ids if node_id not in status["members"]]:
-        raise CommandError(f"{unknown[0]} is not a member. Choose from {', '.join(status['members'])}.")
+    if status.snapshots is None or not status.members:
+        raise CommandError(f"{status.node_id} has no replicated database to vacuum. See `manage.py raft status`.")
+    node_ids = list(dict.fromkeys(options["node_ids"] or status.members))
+    if unknown := [node_id for node_id in node_ids if node_id not in status.members]:
+        raise CommandError(f"{unknown[0]} is not a member. Choose from {', '.join(status.members)}.")
     confirm(output, f"Vacuum {', '.join(node_ids)}? Each host's requests wait while it is vacuumed.", options)
     with output.progress("vacuum", counts=PERCENT) as on_progress:
         nodes = vacuum_members(settings, status, node_ids, on_progress)

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 from django.core.management.base import CommandError
 
+from raftlog.cluster.report import NodeStatus
 from raftlog.management.raft import drain, transfer
 
 
@@ -22,7 +23,7 @@ class Cluster:
         return to
 
     def refresh(self):
-        self.leader_id, self.status = "b", {"current_term": 2, "primary": primary(self.primaries.pop(0))}
+        self.leader_id, self.status = "b", NodeStatus(current_term=2, primary=primary(self.primaries.pop(0)))
 
 
 @pytest.mark.parametrize("primaries", [[None], ["a", "a", "b"]])
@@ -54,6 +55,6 @@ def test_a_transfer_that_times_out_names_the_primary(monkeypatch):
 def test_draining_waits_while_this_host_is_the_primary(leader, primary_id, force, waits, monkeypatch):
     status = {"role": "leader" if leader == "a" else "follower", "leader_id": leader, "primary": primary(primary_id)}
     monkeypatch.setattr(drain, "ask", Mock())
-    monkeypatch.setattr(drain, "fetch_status", Mock(return_value=status))
+    monkeypatch.setattr(drain, "fetch_status", Mock(return_value=NodeStatus(**status)))
     reason = drain._why_still_leading(Mock(node_id="a"), may_lead=force)
     assert reason.startswith("a is still the primary") if waits else not reason

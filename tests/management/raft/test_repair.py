@@ -11,6 +11,7 @@ from django.db import connections
 from raftlog import conf
 from raftlog.backup import elsewhere
 from raftlog.backup.store import BackupError
+from raftlog.cluster.report import NodeStatus
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
@@ -66,7 +67,7 @@ def peers(monkeypatch):
     def fetch_status(settings, target):
         if isinstance(answers[target], Exception):
             raise answers[target]
-        return answers[target]
+        return NodeStatus(**answers[target])
 
     monkeypatch.setattr(module, "fetch_status", fetch_status)
     monkeypatch.setattr(module, "fetch_replacement", lambda *arguments: None)
@@ -95,7 +96,7 @@ def test_the_database_is_kept_with_its_write_ahead_log_and_comes_from_a_whole_lo
 
 def test_the_database_and_the_log_stay_if_no_snapshot_can_be_had(settings, database, monkeypatch):
     """The peers look healthy, but nothing listens at their addresses."""
-    monkeypatch.setattr(module, "fetch_status", lambda settings, target: HEALTHY)
+    monkeypatch.setattr(module, "fetch_status", lambda settings, target: NodeStatus(**HEALTHY))
     monkeypatch.setattr(module, "applied_index", lambda alias: 20)
     with pytest.raises(BackupError, match=r"no peer has a snapshot that this host can restore \(b: .*; c: "):
         repair(settings, from_peers=True)

@@ -12,6 +12,7 @@ from typing import Any
 from raftlog.client.session import ClientSession
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.conditions import STOP
+from raftlog.cluster.report import ClusterReport
 from raftlog.cluster.status import collect
 from raftlog.management.output import Output
 from raftlog.management.raft.status import show
@@ -42,16 +43,16 @@ class Operator:
 
     # Reports
 
-    def report(self, node_id: str) -> dict[str, Any]:
-        """The output of `raft status --json` on that host, without the second that a process takes to start."""
+    def report(self, node_id: str) -> ClusterReport:
+        """The report of `raft status` on that host, without the second that a process takes to start."""
         settings = self.cluster[node_id].settings
         return collect(settings, lambda target: fetch_status(settings, target, timeout=1.0))
 
     def wait_until_told(self, node_id: str, failure: Failure) -> None:
         """Wait until `raft status` on that host says the words of the failure, with its steps."""
         deadline = clock.monotonic() + TIMEOUT
-        while not self._is_told((report := self.report(node_id))["conditions"], failure):
-            assert clock.monotonic() < deadline, json.dumps(report["conditions"], indent=1)
+        while not self._is_told((report := self.report(node_id)).conditions, failure):
+            assert clock.monotonic() < deadline, json.dumps(report.conditions, indent=1)
             clock.sleep(0.1)
         show(report, Output(written := io.StringIO()))
         printed = " ".join(written.getvalue().split())
@@ -125,9 +126,9 @@ class Operator:
     def wait_until_whole(self) -> None:
         """Every member is up, a write goes through, and each host has all rows."""
         deadline = clock.monotonic() + TIMEOUT
-        while (report := self.report(self.members[0]))["voters_up"] != len(self.members) or report["exit_code"]:
+        while (report := self.report(self.members[0])).voters_up != len(self.members) or report.exit_code:
             self.cluster.refuse_dead()
-            assert clock.monotonic() < deadline, json.dumps(report["conditions"], indent=1)
+            assert clock.monotonic() < deadline, json.dumps(report.conditions, indent=1)
             clock.sleep(0.1)
         self.write(self.cluster[self.members[-1]])
         self.cluster.wait_all_applied(TIMEOUT)

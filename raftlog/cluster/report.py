@@ -1,0 +1,179 @@
+"""The status that a node reports, and the report on the whole cluster that status.py builds from those.
+
+Field names are the keys on the wire and in `raft status --json`. During an upgrade, a node may omit fields or send
+unknown ones, so every field of a status has a default. Indices are inclusive, and durations are in seconds.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from msgspec import Struct
+
+UNKNOWN: Final = "unknown"
+
+# A part of the status whose keys are defined by the component that reports it.
+Section = dict[str, Any]
+
+
+class MemberStatus(Struct, kw_only=True):
+    """A member as one node sees it. Values that only a leader knows are None on other nodes."""
+
+    address: str = ""
+    found_at: str = ""  # the address at which it was last found
+    incarnation: str = ""
+    priority: int = 0
+    may_lead: bool | None = None  # whether leadership may be transferred to it
+    voter: bool = False
+    learner: bool = False
+    lacks: list[str] = []  # this node's commands that were not in the member's last hello
+    runs: list[str] = []  # its processes, if it is running twice
+    connected: bool = False
+    last_error: str = ""
+    last_contact: float | None = None
+    round_trip: float | None = None  # smoothed, from the leader; it includes the peer's sync of new entries
+    clock_error: float | None = None  # how far its wall clock is ahead of the median of the voters' clocks
+    has_wrong_clock: bool = False
+    match_index: int | None = None
+    next_index: int | None = None
+    lag: int | None = None
+
+
+class NodeStatus(Struct, kw_only=True):
+    """A node's response to the request "status"."""
+
+    node_id: str = ""
+    cluster_id: str = ""
+    incarnation: str = ""
+    role: str = UNKNOWN
+    current_term: int = 0
+    voted_for: str = ""
+    leader_id: str = ""
+    ineligible: str = ""  # why it may not lead
+    commit_index: int = 0
+    last_applied: int = 0
+    last_index: int = 0
+    stable_index: int = 0
+    first_index: int = 0
+    configuration_index: int = 0
+    configuration: Section = {}  # as configuration_as_data() returns it
+    configuration_committed: bool = False
+    log_time: int = 0  # microseconds since the epoch
+    log_time_ahead: float = 0.0  # on a leader, how far log time is ahead of a majority's clocks, if it is far ahead
+    protocol_violations: int = 0
+    waiting_proposals: int = 0
+    write_lock: Section | None = None
+    members: dict[str, MemberStatus] = {}
+    former_members: dict[str, MemberStatus] = {}
+    problems: list[str] = []
+    warnings: list[str] = []
+    database: str = ""  # the release of SQLite or PostgreSQL
+    threads: dict[str, Section] = {}
+    # The process.
+    overdue: list[str] = []
+    healthy: bool = False
+    cluster: str = ""
+    version: str = ""
+    pid: int = 0
+    uptime: float = 0.0
+    address: str = ""
+    certificate_expiry: dict[str, float] | None = None
+    disk: dict[str, int] = {}
+    # The components. A node has only those that its settings and its database require.
+    drained: bool = False
+    feature_version: int | None = None
+    supported_feature_version: int | None = None
+    primary: Section | None = None
+    snapshots: Section | None = None
+    scrub: Section | None = None
+    vacuum: Section | None = None
+    fingerprint: Section | None = None
+    divergence: Section | None = None
+    differing_peers: dict[str, str] = {}
+    backup: Section | None = None
+    last_backup: Section | None = None
+
+
+class SelfReported(Struct, kw_only=True):
+    """The fields of a MemberReport that are copied from the member's NodeStatus. All are None if it is unreachable."""
+
+    role: str | None = None
+    current_term: int | None = None
+    leader_id: str | None = None
+    commit_index: int | None = None
+    last_applied: int | None = None
+    last_index: int | None = None
+    first_index: int | None = None
+    healthy: bool | None = None
+    drained: bool | None = None
+    problems: list[str] | None = None
+    warnings: list[str] | None = None
+    divergence: Section | None = None
+    disk: dict[str, int] | None = None
+    snapshots: Section | None = None
+    waiting_proposals: int | None = None
+    uptime: float | None = None
+    version: str | None = None
+    cluster_id: str | None = None
+    incarnation: str | None = None
+    database: str | None = None
+    last_backup: Section | None = None
+    certificate_expiry: dict[str, float] | None = None
+    feature_version: int | None = None
+    supported_feature_version: int | None = None
+
+
+class MemberReport(SelfReported, kw_only=True):
+    """A member's row of the report: what it says about itself, and what the leader and the others know about it."""
+
+    node_id: str
+    address: str = ""
+    logged_address: str = ""
+    logged_incarnation: str = ""
+    reachable: bool = False
+    up: bool = False  # it is reachable, and has no condition that keeps it from serving
+    error: str = ""
+    last_end: tuple[str, str] | None = None
+    reaches: dict[str, str] = {}  # peer -> why a new connection from this node to it failed, or "" if it succeeded
+    links: dict[str, bool] = {}  # peer -> whether this node has a connection to it
+    last_contact: float | None = None
+    silent: bool = False
+    round_trip: float | None = None
+    clock_error: float | None = None
+    has_wrong_clock: bool = False
+    lag: int | None = None
+    kind: str = ""
+    priority: int | None = None
+    runs: list[str] = []
+    lacks: list[str] = []  # commands that other nodes have and its code lacks
+    behind: int | None = None  # entries that the leader has committed and it has not applied
+    backlog: int | None = None  # entries that it knows to be committed and has not applied
+    log_bytes: int | None = None
+
+
+class ClusterReport(Struct, kw_only=True):
+    """What `raft status`, the admin and the metrics show about the cluster."""
+
+    here: str = ""  # the ID of this host's node
+    leader_id: str | None = None
+    term: int | None = None
+    cluster_id: str | None = None  # "" until the cluster is formed, and None if no member list was found
+    voters: int = 0
+    voters_answering: int = 0
+    voters_up: int = 0
+    # The only voter has no node process: each process that writes acts as the node (node/one_voter.py).
+    runs_in_clients: bool = False
+    commit_index: int | None = None
+    log_time_ahead: float | None = None
+    write_lock: Section | None = None
+    primary: Section | None = None
+    configuration: Section | None = None
+    members: list[MemberReport] = []
+    feature_version: int | None = None
+    last_backup: Section | None = None
+    first_expiry: Section | None = None
+    conditions: list[Section] = []  # as describe_condition() returns them
+    majority: bool = False
+    can_write: bool = False
+    exit_code: int = 0
+    health: str = ""
