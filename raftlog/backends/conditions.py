@@ -16,7 +16,7 @@ from functools import lru_cache
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from raftlog.state_machine.tokens import Kind, Token, postgresql_tokens, sqlite_tokens, without_comments
+from raftlog.state_machine.tokens import Token, TokenKind, postgresql_tokens, sqlite_tokens, without_comments
 
 # The unquoted aliases that Django generates. Any other word after a table may be a keyword, such as RIGHT.
 _ALIAS: Final = re.compile(r"[A-Z]+\d+|SUBQUERY")
@@ -85,7 +85,7 @@ class _NotUnderstood(Exception):
 def analyse(sql: str, placeholder: str) -> Query | None:
     """Return None if the statement is not understood. `placeholder` is "?" for SQLite and "%s" for PostgreSQL."""
     tokens = sqlite_tokens(sql) if placeholder == "?" else postgresql_tokens(sql)
-    parameters = sum(token.kind == Kind.OTHER and token.text == placeholder for token in tokens)
+    parameters = sum(token.kind == TokenKind.OTHER and token.text == placeholder for token in tokens)
     if placeholder == "?":
         is_in_order = not re.search(r"\?\d", sql)
     else:  # psycopg also finds placeholders in strings, names and comments
@@ -113,10 +113,10 @@ def _nested(tokens: Sequence[Token], placeholder: str) -> _Items:
     positions = count()
     for kind, text, _, _ in tokens:
         items = stack[-1]
-        if kind == Kind.STRING:
+        if kind == TokenKind.STRING:
             items.append(None)
-        elif kind == Kind.NAME or (kind == Kind.WORD and items[-1:] == ["."]):
-            items.append(_Name(text if kind == Kind.NAME else text.lower()))
+        elif kind == TokenKind.NAME or (kind == TokenKind.WORD and items[-1:] == ["."]):
+            items.append(_Name(text if kind == TokenKind.NAME else text.lower()))
         elif text == "(":
             stack.append([])
             items.append(stack[-1])

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from raftlog.state_machine.tokens import Kind, Words
+from raftlog.state_machine.tokens import TokenKind, Words
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE
 
@@ -102,7 +102,7 @@ def _is_definite(query: Words, before: str, find: FindTable) -> bool:
 
 def name_at(words: Words, position: int) -> str:
     """Return a name as written if it is quoted, and otherwise in lowercase."""
-    is_quoted = position < len(words) and words.tokens[position].kind == Kind.NAME
+    is_quoted = position < len(words) and words.tokens[position].kind == TokenKind.NAME
     return words.tokens[position].text if is_quoted else words.text(position)
 
 
@@ -114,7 +114,7 @@ def with_clock_read(sql: str, words: Words, calls: Iterator[range], literal: Cal
         literal: Evaluates such an expression, and returns its value as SQL.
     """
     values: dict[str, str] = {}
-    last = next(token for token in reversed(words.tokens) if token.text != ";" or token.kind != Kind.OTHER)
+    last = next(token for token in reversed(words.tokens) if token.text != ";" or token.kind != TokenKind.OTHER)
     sql = sql[: last.stop]
     for call in reversed(list(calls)):
         start, stop = words.tokens[call[0]].start, words.tokens[call[-1]].stop

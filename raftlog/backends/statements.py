@@ -6,7 +6,7 @@ import enum
 from typing import Final
 
 
-class Kind(enum.Enum):
+class StatementKind(enum.Enum):
     READ = "read"
     WRITE = "write"
     SCHEMA = "schema"
@@ -33,12 +33,12 @@ class Kind(enum.Enum):
 
 # The first keyword of a statement -> its kind. Each backend adds keywords of its own.
 KINDS: Final = {
-    **dict.fromkeys(("INSERT", "UPDATE", "DELETE"), Kind.WRITE),
-    **dict.fromkeys(("CREATE", "ALTER", "DROP"), Kind.SCHEMA),
-    "BEGIN": Kind.BEGIN,
-    "COMMIT": Kind.COMMIT,
-    "END": Kind.COMMIT,
-    "ROLLBACK": Kind.ROLLBACK,
-    "SAVEPOINT": Kind.SAVEPOINT,
-    "RELEASE": Kind.RELEASE,
+    **dict.fromkeys(("INSERT", "UPDATE", "DELETE"), StatementKind.WRITE),
+    **dict.fromkeys(("CREATE", "ALTER", "DROP"), StatementKind.SCHEMA),
+    "BEGIN": StatementKind.BEGIN,
+    "COMMIT": StatementKind.COMMIT,
+    "END": StatementKind.COMMIT,
+    "ROLLBACK": StatementKind.ROLLBACK,
+    "SAVEPOINT": StatementKind.SAVEPOINT,
+    "RELEASE": StatementKind.RELEASE,
 }

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 Result = TypeVar("Result")
 
 
-class Answer(Generic[Result]):
+class PendingAnswer(Generic[Result]):
     """One thread calls set(), once, while any number of threads and tasks wait. Thread-safe.
 
     concurrent.futures.Future would work too, but it nearly doubles the client's CPU time per proposal.

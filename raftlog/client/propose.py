@@ -19,7 +19,7 @@ from django.db import connections
 from django.dispatch import receiver
 
 from raftlog.client import effects
-from raftlog.client.answer import Answer
+from raftlog.client.answer import PendingAnswer
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.conf import load_settings
@@ -262,10 +262,10 @@ class EntryProposal:
         reserved = self._reserved(session) if self._reserved is not None else 0
         return session.submit(self._body, self._remaining(), self._kind, reserved=reserved)
 
-    def _repeat(self, proposal_id: str) -> Answer[list[Outcome]]:
+    def _repeat(self, proposal_id: str) -> PendingAnswer[list[Outcome]]:
         """Propose the entry again, unless a late answer to the first attempt has arrived."""
         session_id, sequence = parse_proposal_id(proposal_id)
-        answer: Answer[list[Outcome]] = Answer()
+        answer: PendingAnswer[list[Outcome]] = PendingAnswer()
         late = late_answer(session_id, sequence)
         if late is not None:
             answer.set([late])

@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
 from raftlog.client import effects, propose
-from raftlog.client.answer import Answer
+from raftlog.client.answer import PendingAnswer
 from raftlog.client.exceptions import ReadNotConfirmed, TooStale
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import NodeUnavailable
@@ -32,7 +32,7 @@ class Confirmed(NamedTuple):
     as_of: float
 
 
-class _Request(Answer[Confirmed | Exception]):
+class _Request(PendingAnswer[Confirmed | Exception]):
     """One request to the node, and its answer. The lock of ReadRounds protects the fields."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class ReadRounds:
         # The request shared by callers that arrived while another one was in flight, if any.
         self._next: _Request | None = None
 
-    def ask(self, timeout: float) -> Answer[Confirmed | Exception]:
+    def ask(self, timeout: float) -> PendingAnswer[Confirmed | Exception]:
         """Return the next confirmation or error. It may never be set if the node does not answer."""
         request, is_to_send = self._join(timeout)
         if is_to_send:

@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.client.answer import Answer, Result
+from raftlog.client.answer import PendingAnswer, Result
 from raftlog.consensus.entries import COMMAND, FILE, OPEN_SESSION, client_payload, proposal_key
 from raftlog.exceptions import NoLeader, Overloaded
 from raftlog.runtime import clock, forks
@@ -48,7 +48,7 @@ def is_own_session(session_id: bytes) -> bool:
     return session_id in _own_sessions
 
 
-class Pending(Answer[Outcome]):
+class Pending(PendingAnswer[Outcome]):
     """A proposed entry and its sequence number. The result is set with the session's lock held."""
 
     __slots__ = ("sequence", "session")
@@ -82,7 +82,7 @@ class ClientSession:
         self.is_open = False
         self.used_at = clock.monotonic()  # when it last proposed
 
-    def wait(self, answer: Answer[Result], sequence: int, timeout: float, *, is_patient: bool) -> Result | None:
+    def wait(self, answer: PendingAnswer[Result], sequence: int, timeout: float, *, is_patient: bool) -> Result | None:
         """Wait for the answer to one of this session's proposals. Return None on timeout.
 
         If `is_patient` is true and the entry is committed by then, keep waiting as long as the node makes progress.
@@ -112,7 +112,7 @@ class ClientSession:
         try:
             if self.is_open:
                 return
-            answer: Answer[list[Outcome]] = Answer()
+            answer: PendingAnswer[list[Outcome]] = PendingAnswer()
             payload = client_payload(OPEN_SESSION, self.session_id, 0, 0, this_program().encode()[:MAX_PROGRAM_BYTES])
             remaining = max(deadline - clock.monotonic(), 0.001)
             self.proposer.propose([payload], remaining, answer.set)

@@ -57,7 +57,7 @@ class TransactionLog(Protocol):
         """
 
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
-        """Like take_write_lock(), for Claim.rows. Returns None if they cannot be locked in time (rule: row locks)."""
+        """Like take_write_lock(), for a claim's rows. Returns None if they are not locked in time (rule: row locks)."""
 
     def draw_keys(self, draw: Draw) -> DrawnKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""

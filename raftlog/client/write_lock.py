@@ -19,7 +19,7 @@ from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, Wr
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.consensus.entries import proposal_key
-from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, RowName
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, RowName, WriteLockClaim
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import LONG_ENTRY
@@ -51,7 +51,7 @@ class HeldWriteLock:
     Only the holder's thread calls the methods, except for renew().
     """
 
-    def __init__(self, session: ClientSession, sequence: int, claim: Claim) -> None:
+    def __init__(self, session: ClientSession, sequence: int, claim: WriteLockClaim) -> None:
         self.session = session
         self.sequence = sequence
         self.claim = claim
@@ -187,7 +187,7 @@ class ClusterWriteLocks:
         try:
             session = propose.lasting_session()
             sequence = session.reserve()
-            claim = Claim(proposal_key(session.session_id, sequence), owner(), timeout, patience, **kind)
+            claim = WriteLockClaim(proposal_key(session.session_id, sequence), owner(), timeout, patience, **kind)
             held = HeldWriteLock(session, sequence, claim)
             if claim.is_schema_lock:  # it must not keep other proposals unacknowledged
                 session.forget(sequence)

@@ -30,7 +30,7 @@ PATIENCE: Final = 0.5  # seconds to wait for the local node's member list before
 Ask = Callable[[str | None], NodeStatus]
 
 
-class Answer(NamedTuple):
+class StatusAnswer(NamedTuple):
     """A member's status, or None and the error. `address` is where it was queried; "" means the local socket."""
 
     status: NodeStatus | None
@@ -41,7 +41,7 @@ class Answer(NamedTuple):
     reaches: Errors | None = None
 
 
-NOT_ASKED: Final = Answer(None, "was not asked")
+NOT_ASKED: Final = StatusAnswer(None, "was not asked")
 
 
 def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> ClusterReport:
@@ -70,7 +70,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         answers[here] = end(asked)
     elif last_end := read_last_end(settings.data_dir):
         owner = known.node_id or here  # the settings may belong to another host
-        silent = answers.get(owner, Answer(None, "", settings.address))
+        silent = answers.get(owner, StatusAnswer(None, "", settings.address))
         answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
@@ -109,9 +109,9 @@ def _addresses(settings: Settings, known: NodeStatus) -> dict[str, list[str]]:
     return {node_id: list(dict.fromkeys(filter(None, each))) for node_id, each in hints.items()}
 
 
-def _begin(ask: Ask, node_id: str, address: str | None) -> Future[Answer]:
+def _begin(ask: Ask, node_id: str, address: str | None) -> Future[StatusAnswer]:
     """Query in a daemon thread, because name resolution can take half a minute and must not delay process exit."""
-    question: Future[Answer] = Future()
+    question: Future[StatusAnswer] = Future()
 
     def answer() -> None:
         try:
@@ -123,27 +123,27 @@ def _begin(ask: Ask, node_id: str, address: str | None) -> Future[Answer]:
     return question
 
 
-def _end(deadline: float, question: Future[Answer]) -> Answer:
+def _end(deadline: float, question: Future[StatusAnswer]) -> StatusAnswer:
     try:
         return question.result(max(0.0, deadline - clock.monotonic()))
     except TimeoutError:
-        return Answer(None, "no answer in time")
+        return StatusAnswer(None, "no answer in time")
 
 
-def _best(answers: list[Answer]) -> Answer:
+def _best(answers: list[StatusAnswer]) -> StatusAnswer:
     """Pick the best response from a member's several addresses: a status, or else an error that a process caused."""
     return max(answers, key=lambda answer: (answer.status is not None, cause_of(answer.error) not in SILENCE))
 
 
-def _ask(ask: Ask, node_id: str, address: str | None) -> Answer:
+def _ask(ask: Ask, node_id: str, address: str | None) -> StatusAnswer:
     try:
         status = ask(address)
     except (RaftlogError, OSError) as error:
         text = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-        return Answer(None, text, address or "")
+        return StatusAnswer(None, text, address or "")
     if status.node_id not in ("", node_id):
-        return Answer(None, f"another node: {status.node_id}", address or "")
-    return Answer(replace(status, node_id=node_id), "", address or "")
+        return StatusAnswer(None, f"another node: {status.node_id}", address or "")
+    return StatusAnswer(replace(status, node_id=node_id), "", address or "")
 
 
 def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
@@ -151,7 +151,7 @@ def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
     return max((status for status in statuses if status.role == "leader"), key=_term, default=None)
 
 
-def _newest(answers: dict[str, Answer], known: NodeStatus) -> NodeStatus:
+def _newest(answers: dict[str, StatusAnswer], known: NodeStatus) -> NodeStatus:
     """Return the most current member list: the leader's status, or else the one with the highest term, or `known`."""
     statuses = [answer.status for answer in answers.values() if answer.status and answer.status.members]
     return _leader(statuses) or max(statuses, key=_term, default=known)
@@ -167,7 +167,9 @@ def _term(status: NodeStatus) -> int:
     return status.current_term
 
 
-def summarize(answers: dict[str, Answer], here: str, known: NodeStatus, first_members: Iterable[str]) -> ClusterReport:
+def summarize(
+    answers: dict[str, StatusAnswer], here: str, known: NodeStatus, first_members: Iterable[str]
+) -> ClusterReport:
     """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply."""
     statuses = {node_id: answer.status for node_id, answer in answers.items() if answer.status is not None}
     leader = _leader(statuses.values())
@@ -214,7 +216,7 @@ def summarize(answers: dict[str, Answer], here: str, known: NodeStatus, first_me
 
 def _row(
     node_id: str,
-    answer: Answer,
+    answer: StatusAnswer,
     member: MemberStatus,
     newest: NodeStatus,
     leader: NodeStatus | None,

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from raftlog.consensus.raft import Raft
 from raftlog.coordinator.lock_table import LEASE
-from raftlog.coordinator.messages import Callbacks, Claim, ClaimAnswer, ClaimStatus, CoordinatorResponse
+from raftlog.coordinator.messages import Callbacks, ClaimAnswer, ClaimStatus, CoordinatorResponse, WriteLockClaim
 from raftlog.coordinator.visibility import changes_no_rows
 
 CONFIRMED_FOR: Final = LEASE / 2  # seconds for which the leader's answer is enough for a renewal
@@ -35,7 +35,7 @@ ClaimDone = Callable[[ClaimAnswer], None]
 class _Claimed:
     """One caller's claim. All times are this node's."""
 
-    claim: Claim
+    claim: WriteLockClaim
     # Whether the caller is working, although it does not renew its lock. It must not block.
     is_busy: Callable[[], bool]
     # When the claim was made or granted, or inf while it is withheld. Answers to earlier requests say nothing about it.
@@ -80,7 +80,7 @@ class Claims:
 
     # From callers
 
-    def claim(self, claim: Claim, done: ClaimDone, is_busy: Callable[[], bool], now: float) -> Callbacks:
+    def claim(self, claim: WriteLockClaim, done: ClaimDone, is_busy: Callable[[], bool], now: float) -> Callbacks:
         """Ask for the lock or, if the claim has been granted, renew it."""
         if self._refusal is not None and (self._refuses_holders or not claim.granted_at):
             return [(done, self._refusal)]
@@ -118,7 +118,7 @@ class Claims:
 
     # Between nodes
 
-    def to_send(self, now: float) -> list[Claim]:
+    def to_send(self, now: float) -> list[WriteLockClaim]:
         """Return the claims for a request to the leader."""
         self.has_changed = False
         is_behind = self._is_behind(now)

@@ -13,7 +13,14 @@ from raftlog.consensus.state import Role
 from raftlog.coordinator.claims import Claims
 from raftlog.coordinator.keys import Allocations, DrawDone, Sequences
 from raftlog.coordinator.lock_table import LockTable
-from raftlog.coordinator.messages import Callbacks, Claim, ClaimAnswer, CoordinatorRequest, CoordinatorResponse, Draw
+from raftlog.coordinator.messages import (
+    Callbacks,
+    ClaimAnswer,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    Draw,
+    WriteLockClaim,
+)
 from raftlog.coordinator.reads import Reads
 from raftlog.coordinator.visibility import changes_no_rows
 
@@ -104,7 +111,7 @@ class Coordinator:
         if is_owed or request.allocations:
             self._owed_response.add(sender)
 
-    def _is_intact(self, claim: Claim) -> bool:
+    def _is_intact(self, claim: WriteLockClaim) -> bool:
         """A schema lock has entries of its own, and each of those is rejected if others have written before it."""
         log = self._raft.log
         return claim.is_schema_lock or changes_no_rows(log, claim.granted_at, log.last_index)

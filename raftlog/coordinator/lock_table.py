@@ -19,7 +19,7 @@ from math import inf
 from typing import Final, NamedTuple
 
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import Claim, RowName
+from raftlog.coordinator.messages import RowName, WriteLockClaim
 from raftlog.coordinator.visibility import CHANGE_ROWS
 
 LEASE: Final = 3.0  # seconds that a claim lasts without being listed again
@@ -38,7 +38,7 @@ _DATABASE: Final[RowName] = ("", None)  # what the write lock locks
 class LockRequest:
     """A claim of a caller on `node_id`, which has waited for its lock or held it `since` then."""
 
-    claim: Claim
+    claim: WriteLockClaim
     node_id: str
     since: float
     expires_at: float
@@ -101,7 +101,9 @@ class LockTable:
 
     # Claims
 
-    def update(self, node_id: str, claims: Collection[Claim], is_intact: Callable[[Claim], bool], now: float) -> None:
+    def update(
+        self, node_id: str, claims: Collection[WriteLockClaim], is_intact: Callable[[WriteLockClaim], bool], now: float
+    ) -> None:
         """Replace a node's claims. `is_intact` tells whether nobody has written since a claim was granted."""
         self._awaited.discard(node_id)
         listed = {claim.key: claim for claim in claims if claim.key not in self._ended}

@@ -16,7 +16,7 @@ Callbacks = list[tuple[Any, ...]]
 RowName = tuple[str, int | None]
 
 
-class Claim(msgspec.Struct, array_like=True, frozen=True):
+class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
     """A caller's request for the cluster's write lock, or its renewal."""
 
     # The session and sequence number of the entry that will end the lock.
@@ -71,7 +71,7 @@ class DrawnKeys(NamedTuple):
 class CoordinatorRequest(Message, frozen=True, tag="cq"):
     """Everything that the sender's callers hold or wait for. `sent_at` is a time of the sender's monotonic clock."""
 
-    claims: list[Claim]
+    claims: list[WriteLockClaim]
     allocations: dict[int, Draw]  # by an ID that the sender chooses
     sent_at: float
     incarnation: str = ""  # as in ReadIndexRequest

@@ -23,7 +23,7 @@ from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
-from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
 from raftlog.log_fields import log_fields
@@ -164,7 +164,7 @@ class HostProposer:
         else:
             self._client.read(timeout, done)
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. While this process holds the lock, it remains the node."""
         with self._changed:
             if claim.key not in self._write_locks:  # or threads that take turns would keep other processes out

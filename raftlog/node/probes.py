@@ -16,7 +16,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final, Generic, TypeVar
 
-from raftlog.client.answer import Answer
+from raftlog.client.answer import PendingAnswer
 from raftlog.cluster.report import NodeStatus
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
@@ -98,7 +98,7 @@ class Probes:
 
     async def _wait_until_fresh(self, scope: Scope) -> Response:
         """Answer once this host has every row and file that was committed when the request arrived."""
-        refusal: Answer[str] = Answer()
+        refusal: PendingAnswer[str] = PendingAnswer()
         try:
             self._read(lambda index, reason: refusal.set(reason))
         except NodeUnavailable:

@@ -35,7 +35,14 @@ from raftlog.consensus.state import Role
 from raftlog.coordinator.claims import ClaimDone
 from raftlog.coordinator.coordinator import Coordinator
 from raftlog.coordinator.keys import DrawDone
-from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, CoordinatorRequest, CoordinatorResponse, Draw
+from raftlog.coordinator.messages import (
+    ClaimAnswer,
+    ClaimStatus,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    Draw,
+    WriteLockClaim,
+)
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotProposed, ProtocolViolation
 from raftlog.log_fields import log_fields
@@ -186,7 +193,7 @@ class ConsensusState(LogWriter):
                 deferred = self.settle(now, wake=self.peers)
         run(deferred)
 
-    def claim_write_lock(self, claim: Claim, done: ClaimDone, is_busy: Callable[[], bool]) -> None:
+    def claim_write_lock(self, claim: WriteLockClaim, done: ClaimDone, is_busy: Callable[[], bool]) -> None:
         """Ask for the cluster's write lock, or renew it. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()

@@ -13,7 +13,14 @@ import msgspec
 
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
-from raftlog.coordinator.messages import Claim, ClaimAnswer, CoordinatorRequest, CoordinatorResponse, Draw, DrawnKeys
+from raftlog.coordinator.messages import (
+    ClaimAnswer,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    Draw,
+    DrawnKeys,
+    WriteLockClaim,
+)
 from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
 
@@ -226,7 +233,7 @@ class Proposer(Protocol):
         NodeUnavailable.
         """
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.
 
         Raises NodeUnavailable.

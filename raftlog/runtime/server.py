@@ -20,7 +20,7 @@ from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.coordinator.messages import Claim, ClaimAnswer, Draw, DrawnKeys
+from raftlog.coordinator.messages import ClaimAnswer, Draw, DrawnKeys, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import (
     InvalidEntry,
@@ -386,7 +386,7 @@ class RaftServer:
         self._refuse_if_stopping()
         self.state.read(self.state.monitor.monotonic() + timeout, done)
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""
         answer: Future[ClaimAnswer] = Future()
         self.state.claim_write_lock(claim, answer.set_result, lambda: True)

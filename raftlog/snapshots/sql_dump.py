@@ -20,7 +20,7 @@ import psycopg
 from raftlog.snapshots.file import Progress
 from raftlog.snapshots.hooks import PartReader
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA
-from raftlog.state_machine.tokens import Kind, postgresql_tokens
+from raftlog.state_machine.tokens import TokenKind, postgresql_tokens
 
 COPY_BYTES: Final = 256 << 10
 PREAMBLE: Final = "PREAMBLE"  # the type of what precedes pg_dump's first object
@@ -94,7 +94,7 @@ def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
 def _is_in_quotes(sql: bytes) -> bool:
     """Return whether the text ends inside a string or function body, whose opening quote is then a lone token."""
     text = re.sub(r"\$\d+", "", sql.decode())  # parameters in a body that is not quoted (BEGIN ATOMIC)
-    return any(token.kind == Kind.OTHER and token.text in "'$\"" for token in postgresql_tokens(text))
+    return any(token.kind == TokenKind.OTHER and token.text in "'$\"" for token in postgresql_tokens(text))
 
 
 def _run_preamble(connection: psycopg.Connection[Any], sql: bytes) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Any, Final
 
-from raftlog.state_machine.tokens import Kind, sqlite_tokens
+from raftlog.state_machine.tokens import TokenKind, sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import quoted
 
 # Lets function bodies resolve unqualified names: first as the project's sessions do, then in its other schemas.
@@ -71,9 +71,9 @@ def _parts_of_index(sql: str) -> tuple[list[str], str]:
     parts: list[str] = []
     depth = first = 0
     for position, token in enumerate(tokens):
-        symbol = token.text if token.kind == Kind.OTHER else ""
+        symbol = token.text if token.kind == TokenKind.OTHER else ""
         if depth == 1 and symbol in (",", ")"):
-            has_order = tokens[position - 1][:2] in ((Kind.WORD, "ASC"), (Kind.WORD, "DESC"))
+            has_order = tokens[position - 1][:2] in ((TokenKind.WORD, "ASC"), (TokenKind.WORD, "DESC"))
             parts.append(sql[tokens[first].start : tokens[position - 1 - has_order].stop])
             if symbol == ")":
                 rest = tokens[position + 2 :]  # after WHERE

@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 
-class Kind:
+class TokenKind:
     """The kinds of a token."""
 
     WORD: Final = "word"  # a keyword or a name without quotes; its text is in upper case
@@ -68,7 +68,7 @@ def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
     before = ""
     is_empty = True
     for token in tokens:
-        word = token.text if token.kind in (Kind.WORD, Kind.OTHER) else ""
+        word = token.text if token.kind in (TokenKind.WORD, TokenKind.OTHER) else ""
         depth += (before == "BEGIN" and word == "ATOMIC") or (depth > 0 and word == "CASE")
         depth -= depth > 0 and word == "END"
         parentheses += (word == "(") - (word == ")")
@@ -92,13 +92,13 @@ def _tokens(sql: str, pattern: re.Pattern[str]) -> Iterator[Token]:
         if kind == "comment":
             position = _end_of_comment(sql, position)
         elif kind == "word":
-            yield Token(Kind.WORD, match.group().translate(_UPPER), start, position)
+            yield Token(TokenKind.WORD, match.group().translate(_UPPER), start, position)
         elif kind == "name":
-            yield Token(Kind.NAME, _unquoted(match.group()), start, position)
+            yield Token(TokenKind.NAME, _unquoted(match.group()), start, position)
         elif kind in ("string", "tag"):
-            yield Token(Kind.STRING, _contents(match.group()), start, position)
+            yield Token(TokenKind.STRING, _contents(match.group()), start, position)
         elif kind != "space":
-            yield Token(Kind.OTHER, match.group(), start, position)
+            yield Token(TokenKind.OTHER, match.group(), start, position)
 
 
 def _end_of_comment(sql: str, position: int) -> int:
@@ -127,7 +127,7 @@ class Words(Sequence[str]):
 
     def __init__(self, tokens: Sequence[Token]) -> None:
         self.tokens = tokens
-        self._words = [token.text if token.kind in (Kind.WORD, Kind.OTHER) else "" for token in tokens]
+        self._words = [token.text if token.kind in (TokenKind.WORD, TokenKind.OTHER) else "" for token in tokens]
 
     def __len__(self) -> int:
         return len(self._words)
@@ -230,6 +230,6 @@ def without_comments(sql: str, tokens: Sequence[Token]) -> str:
         if token.start > end:
             between = sql[end : token.start]
             pieces.append(between if between.isspace() else " ")
-        pieces.append("''" if token.kind == Kind.STRING else sql[token.start : token.stop])
+        pieces.append("''" if token.kind == TokenKind.STRING else sql[token.start : token.stop])
         end = token.stop
     return "".join(pieces)

@@ -31,7 +31,7 @@ from raftlog.storage.data_directory import (
     save_metadata,
     segment_name,
 )
-from raftlog.storage.filesystem import SECTOR_BYTES, FileSystem, Lock, RealFileSystem
+from raftlog.storage.filesystem import SECTOR_BYTES, FileSystem, PathLock, RealFileSystem
 from raftlog.storage.hard_state import HARD_STATE_SLOTS, DurableHardState, open_hard_state
 from raftlog.storage.log_base import BASE_SLOTS, BaseRecord
 from raftlog.storage.recovery import list_segments
@@ -54,7 +54,7 @@ class Storage:
     hard_state: DurableHardState
     metadata: Metadata  # as on disk. replace_cluster_id() replaces it as a whole, so readers need no lock
     filesystem: FileSystem
-    _lock: Lock
+    _lock: PathLock
 
     def set_cluster_id(self, cluster_id: str) -> None:
         """Record the cluster ID durably, unless it is already recorded.

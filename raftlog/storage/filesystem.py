@@ -54,7 +54,7 @@ class File(Protocol):
         """
 
 
-class Lock(Protocol):
+class PathLock(Protocol):
     """A held lock on a path, until `release()` or the end of the process."""
 
     def release(self) -> None: ...
@@ -91,7 +91,7 @@ class FileSystem(Protocol):
     def sync_directory(self, path: str) -> None:
         """Make creations, renames and removals in this directory durable."""
 
-    def lock(self, path: str) -> Lock:
+    def lock(self, path: str) -> PathLock:
         """Take an exclusive lock, without waiting. Raises DirectoryInUse, naming the holder's pid."""
 
 
@@ -249,7 +249,7 @@ class RealFileSystem:
         finally:
             os.close(descriptor)
 
-    def lock(self, path: str) -> Lock:
+    def lock(self, path: str) -> PathLock:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         own_as_directory(descriptor, path)
         try:

@@ -25,7 +25,7 @@ from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
-from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
@@ -183,7 +183,7 @@ class Inline:
     def find(self, key: bytes) -> Outcome | None:
         return self._results.get(key)
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return ClaimAnswer(ClaimStatus.HELD, self._last_index or 1)  # nothing competes for the lock in a test
 
     def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys:

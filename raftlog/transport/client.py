@@ -29,7 +29,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
@@ -38,11 +38,11 @@ from raftlog.transport.client_calls import LOST, PendingRequest, Proposal, call,
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
     MAX_WAITING_PROPOSALS,
-    Answer,
     ClientMessage,
     Outcomes,
     Propose,
     Request,
+    RequestAnswer,
     RequestFailed,
 )
 from raftlog.transport.close_codes import BAD_FRAME
@@ -149,7 +149,7 @@ class NodeClient:
         If `waits` is true, the request waits for a node that is down or restarts, so it must be safe to repeat.
         It raises NodeSilent before its timeout if the node answers nothing at all for `silence` seconds.
         """
-        answered: Future[Answer] = Future()
+        answered: Future[RequestAnswer] = Future()
         message = Request(next(self._ids), name, arguments or {})
         self._submit(
             message, PendingRequest(answered.set_result, clock.monotonic() + timeout, message if waits else None)
@@ -170,7 +170,7 @@ class NodeClient:
             raise RequestFailed(name, answer.error, answer.text)
         return msgspec.msgpack.decode(answer.result)
 
-    def _wait(self, answered: Future[Answer], timeout: float, silence: float) -> Answer:
+    def _wait(self, answered: Future[RequestAnswer], timeout: float, silence: float) -> RequestAnswer:
         """Raises TimeoutError."""
         deadline = clock.monotonic() + timeout
         while deadline - clock.monotonic() > silence:
@@ -200,7 +200,7 @@ class NodeClient:
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
 
-        def answered(answer: Answer) -> None:
+        def answered(answer: RequestAnswer) -> None:
             if answer.error:
                 done(0, answer.text)
                 return
@@ -219,7 +219,7 @@ class NodeClient:
         if sends_itself:
             self._send_waiting()
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. Raises RequestFailed too."""
         name = "renew_write_lock" if claim.granted_at else "take_write_lock"
         # The node starts over for each new leader or holder.
@@ -439,7 +439,7 @@ class NodeClient:
                 outcomes = [Outcome(o.key, UNKNOWN, 0, o.result) if o.status in not_done else o for o in outcomes]
             if outcomes:
                 call(proposal.done, outcomes)
-        elif type(message) is Answer:
+        elif type(message) is RequestAnswer:
             with self._lock:
                 request = self._requests.pop(message.request_id, None)
             if request is not None:

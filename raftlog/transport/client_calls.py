@@ -11,13 +11,15 @@ import msgspec
 from raftlog.exceptions import HandshakeRefused, NodeUnavailable
 from raftlog.log_fields import log_fields
 from raftlog.runtime.ports import UNKNOWN, Done, Outcome, not_proposed
-from raftlog.transport.client_messages import Answer, Propose, Request
+from raftlog.transport.client_messages import Propose, Request, RequestAnswer
 from raftlog.transport.close_codes import GOING_AWAY, TIMEOUT
 
 logger = logging.getLogger("raftlog.transport")
 
 # Substitutes for an answer that the node did not send.
-LOST: Final = Answer(0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer. Try again")
+LOST: Final = RequestAnswer(
+    0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer. Try again"
+)
 
 
 class Proposal(msgspec.Struct):
@@ -39,7 +41,7 @@ class Proposal(msgspec.Struct):
 class PendingRequest(NamedTuple):
     """An unanswered Request. `done` is called once, from any thread, with the answer or a substitute."""
 
-    done: Callable[[Answer], None]
+    done: Callable[[RequestAnswer], None]
     deadline: float
     # The message, if it waits for the node and is resent over each new connection. Otherwise it ends with this one.
     message: Request | None = None

@@ -24,7 +24,7 @@ class Propose(msgspec.Struct, array_like=True, frozen=True, tag="p"):
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):
-    """A named request, such as "status". Answered by one Answer."""
+    """A named request, such as "status". The node responds with one RequestAnswer."""
 
     request_id: int
     name: str
@@ -38,7 +38,7 @@ class Outcomes(msgspec.Struct, array_like=True, frozen=True, tag="o"):
     outcomes: list[Outcome]
 
 
-class Answer(msgspec.Struct, array_like=True, frozen=True, tag="a"):
+class RequestAnswer(msgspec.Struct, array_like=True, frozen=True, tag="a"):
     """`result` is msgpack. If the request failed, `error` is the exception's class name and `text` its message."""
 
     request_id: int
@@ -56,7 +56,7 @@ class RequestFailed(RaftlogError):
 
 
 # One union for both directions. The receiver checks that the sender may send such a message.
-ClientMessage = Propose | Request | Outcomes | Answer
+ClientMessage = Propose | Request | Outcomes | RequestAnswer
 
 CLIENT_CODEC: Final[Codec[ClientMessage]] = Codec(ClientMessage)
 MAX_WAITING_PROPOSALS: Final = 65_536  # a node or client with this many pending proposals raises Overloaded

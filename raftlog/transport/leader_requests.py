@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import Claim, Draw
+from raftlog.coordinator.messages import Draw, WriteLockClaim
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.transport.service import DeferredRequest
 
@@ -39,7 +39,7 @@ class LeaderRequests:
         }
 
     def claim(self, client: object, arguments: dict[str, Any], done: Done) -> None:
-        claim = msgspec.convert(arguments["claim"], Claim)
+        claim = msgspec.convert(arguments["claim"], WriteLockClaim)
         if len(claim.key) != KEY.stop - KEY.start or not (claim.timeout >= 0 and claim.leader_timeout >= 0):
             raise ValueError("a claim needs a key of 24 bytes, and times of 0 s or more. This is a bug in raftlog")
         with self._lock:

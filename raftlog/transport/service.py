@@ -26,11 +26,11 @@ from raftlog.runtime.server import RaftServer
 from raftlog.transport.client_messages import (
     CLIENT_CODEC,
     MAX_WAITING_PROPOSALS,
-    Answer,
     ClientMessage,
     Outcomes,
     Propose,
     Request,
+    RequestAnswer,
 )
 from raftlog.transport.close_codes import BAD_FRAME, OVERLOADED
 from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, Codec
@@ -225,7 +225,7 @@ class ClientService(Outbox):
             raise FrameRefused(f"{waiting} requests are pending, the limit is {MAX_REQUESTS}", OVERLOADED)
         if waiting > MAX_REQUESTS and message.name not in NEVER_REFUSED:
             text = f"{MAX_REQUESTS} requests from this process are pending, which is the limit: try again later"
-            self.put(Answer(request_id, b"", Overloaded.__name__, text))
+            self.put(RequestAnswer(request_id, b"", Overloaded.__name__, text))
         elif deferred := inbound.deferred_requests.get(message.name):
             done = partial(self._deferred_result, request_id)
             self._answer(request_id, partial(deferred, self, message.arguments, done))
@@ -233,10 +233,10 @@ class ClientService(Outbox):
             inbound.pool.submit(self._answer, request_id, lambda: self._result(request_id, request(message.arguments)))
         else:
             text = f"unknown request {message.name[:80]!r}: the node may be running an older raftlog; restart it"
-            self.put(Answer(request_id, b"", "LookupError", text))
+            self.put(RequestAnswer(request_id, b"", "LookupError", text))
 
     def _result(self, request_id: int, result: Any) -> None:
-        self.put(Answer(request_id, msgspec.msgpack.encode(result)))
+        self.put(RequestAnswer(request_id, msgspec.msgpack.encode(result)))
 
     def _deferred_result(self, request_id: int, result: Any) -> None:
         if not self._is_stopping():
@@ -258,4 +258,4 @@ class ClientService(Outbox):
                     self._name,
                     extra=log_fields("request_failed", peer=self._name, reason=str(error)),
                 )
-            self.put(Answer(request_id, b"", type(error).__name__, text))
+            self.put(RequestAnswer(request_id, b"", type(error).__name__, text))

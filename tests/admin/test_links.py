@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from raftlog import conf
 from raftlog.admin import cluster, elections, links, members
 from raftlog.cluster.report import MemberStatus, NodeStatus
-from raftlog.cluster.status import Answer, summarize
+from raftlog.cluster.status import StatusAnswer, summarize
 from raftlog.runtime import clock
 from raftlog.runtime.component import requests_of
 
@@ -45,7 +45,7 @@ def opened(pages, key):
 
 @pytest.fixture(autouse=True)
 def _report(monkeypatch):
-    answer = Answer(None, "Connection refused")
+    answer = StatusAnswer(None, "Connection refused")
     known = NodeStatus(members={name: MemberStatus(address=address, voter=True) for name, address in MEMBERS.items()})
     report = replace(summarize({"a": answer, "b": answer}, "a", known, MEMBERS), health="No voter is up.")
     for module in (links, cluster, members, elections):

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from raftlog.client.answer import Answer
+from raftlog.client.answer import PendingAnswer
 
 
 @pytest.mark.parametrize("turns", range(4))
@@ -12,7 +12,7 @@ def test_a_task_that_is_cancelled_as_its_answer_arrives_is_cancelled(turns):
     """In Python 3.11, asyncio.wait_for() discards a cancellation if what it awaits has just finished."""
 
     async def main():
-        answer = Answer()
+        answer = PendingAnswer()
 
         async def wait():
             await answer.wait_async(60)
@@ -31,4 +31,4 @@ def test_a_task_that_is_cancelled_as_its_answer_arrives_is_cancelled(turns):
 
 
 def test_a_task_gets_none_after_the_timeout():
-    assert asyncio.run(Answer().wait_async(0.001)) is None
+    assert asyncio.run(PendingAnswer().wait_async(0.001)) is None

@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION, RESERVE, SCHEMA, TRANSACTION, client_payload
 from raftlog.coordinator.lock_table import HOLD_LIMIT, LEASE, RECONNECT_WITHIN, LockTable
-from raftlog.coordinator.messages import Claim
+from raftlog.coordinator.messages import WriteLockClaim
 
 MINE, OTHERS = b"m" * 16, b"o" * 16
 
@@ -14,7 +14,7 @@ def payload(session, sequence=1, kind=TRANSACTION):
 
 
 def claim(session, sequence=1, timeout=5.0, **more):
-    return Claim(payload(session, sequence)[KEY], f"program {session[:1].decode()}", timeout, 10.0, **more)
+    return WriteLockClaim(payload(session, sequence)[KEY], f"program {session[:1].decode()}", timeout, 10.0, **more)
 
 
 def report(table, node_id, *claims, now=0.0, is_intact=True):

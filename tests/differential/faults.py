@@ -62,7 +62,9 @@ def _comment_hides_the_verb() -> list[Patch]:
 
     def describe(sql: str) -> Any:
         info = original(sql)
-        return replace(info, kind=postgresql_control.Kind.READ) if sql.lstrip().startswith(("--", "/*")) else info
+        return (
+            replace(info, kind=postgresql_control.StatementKind.READ) if sql.lstrip().startswith(("--", "/*")) else info
+        )
 
     return [(postgresql_control, "describe", describe)]
 

@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from raftlog import conf
-from raftlog.client.answer import Answer
+from raftlog.client.answer import PendingAnswer
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import OPEN_SESSION, EntryBatch, Run, client_payload
 from raftlog.consensus.state import HardState
-from raftlog.coordinator.messages import Claim, ClaimStatus
+from raftlog.coordinator.messages import ClaimStatus, WriteLockClaim
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
 from raftlog.node import one_voter as host
 from raftlog.node.node import Node
@@ -47,7 +47,7 @@ KEY = b"k" * 24  # of the transaction that takes the write lock
 
 
 def propose(proposer, timeout=20.0):
-    answer = Answer()
+    answer = PendingAnswer()
     payload = client_payload(kind=OPEN_SESSION, session=os.urandom(16), sequence=0, acknowledged_below=0, body=b"")
     proposer.propose([payload], timeout, answer.set)
     [outcome] = answer.wait(timeout + 10)
@@ -110,16 +110,16 @@ def test_raft_run_takes_over_before_the_process_is_idle(make, settings, monkeypa
 def test_a_process_stays_the_node_while_it_has_the_clusters_write_lock(make, settings, monkeypatch):
     monkeypatch.setattr(host, "IDLE_TIME", 0.0)
     proposer = make()
-    assert proposer.claim_write_lock(Claim(KEY, "first", 20.0, 20.0)).status is ClaimStatus.HELD
-    assert make().claim_write_lock(Claim(b"o" * 24, "second", 0.5, 0.5)).status is ClaimStatus.LOCKED
+    assert proposer.claim_write_lock(WriteLockClaim(KEY, "first", 20.0, 20.0)).status is ClaimStatus.HELD
+    assert make().claim_write_lock(WriteLockClaim(b"o" * 24, "second", 0.5, 0.5)).status is ClaimStatus.LOCKED
     assert not is_free(settings)
     proposer.release_write_lock(KEY)
     wait_until(lambda: is_free(settings))
 
 
 def test_a_lock_that_is_renewed_while_its_entry_is_under_way_ends_with_that_entry(make, settings):
-    proposer, outcomes = make(), Answer()
-    assert proposer.claim_write_lock(Claim(KEY, "first", 20.0, 20.0)).status is ClaimStatus.HELD
+    proposer, outcomes = make(), PendingAnswer()
+    assert proposer.claim_write_lock(WriteLockClaim(KEY, "first", 20.0, 20.0)).status is ClaimStatus.HELD
     with proposer._changed:  # the outcome waits for this
         proposer.propose([client_payload(OPEN_SESSION, KEY[:16], int.from_bytes(KEY[16:]), 0, b"")], 20.0, outcomes.set)
         proposer._service_for(KEY, 20.0)  # as a renewal does

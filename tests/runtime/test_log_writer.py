@@ -16,7 +16,7 @@ from raftlog.consensus.raft import Raft
 from raftlog.consensus.server_state import Candidacy
 from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
-from raftlog.coordinator.messages import Claim
+from raftlog.coordinator.messages import WriteLockClaim
 from raftlog.exceptions import DiskFull, LogCompacted, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock, snapshots
@@ -285,7 +285,7 @@ def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader):
 def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     leader.raft.commit_index = 1
     for key in (b"h" * 24, b"w" * 24):
-        leader.claim_write_lock(Claim(key, "", 60.0, 60.0), print, lambda: False)
+        leader.claim_write_lock(WriteLockClaim(key, "", 60.0, 60.0), print, lambda: False)
     leader.propose([([client_payload(TRANSACTION, b"o" * 16, 1, 0, b"x")], 60.0, print)])
     assert leader.raft.log.last_index == 2
     leader.peers = {"b": Mock(take=Mock(return_value=[]))}

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog.consensus.entries import CLIENT_KINDS
 from raftlog.consensus.state import Role
-from raftlog.coordinator.messages import Claim, ClaimStatus, Draw
+from raftlog.coordinator.messages import ClaimStatus, Draw, WriteLockClaim
 from raftlog.exceptions import DiskFull, NodeCannotApply, NodeUnavailable, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
@@ -311,5 +311,5 @@ def test_a_node_that_has_stopped_refuses_calls_at_once():
             server.propose(cluster.payloads(), 60.0, print)
         with pytest.raises(NodeUnavailable, match="the node is stopping"):
             server.read(60.0, print)
-        assert server.claim_write_lock(Claim(b"k" * 24, "", 60.0, 60.0)).status is ClaimStatus.STOPPING
+        assert server.claim_write_lock(WriteLockClaim(b"k" * 24, "", 60.0, 60.0)).status is ClaimStatus.STOPPING
         assert server.draw_keys(Draw("thing", 1, 0, 0), 60.0) is None

@@ -54,12 +54,12 @@ def test_a_comment_does_not_change_the_kind_of_a_statement(comment):
         for words in ("SAVEPOINT", "RELEASE SAVEPOINT", "ROLLBACK TO SAVEPOINT", "rollback to", "Release"):
             assert sqlite.savepoint_name(comment.format(f"{words} {name}")) == "s1_x1"
     kinds = {
-        "SELECT 1": sqlite.Kind.READ,
-        "INSERT INTO t VALUES (1)": sqlite.Kind.WRITE,
-        "CREATE TABLE t (a)": sqlite.Kind.SCHEMA,
-        "ROLLBACK TO x": sqlite.Kind.ROLLBACK_TO,
-        "ROLLBACK": sqlite.Kind.ROLLBACK,
-        "EXPLAIN INSERT INTO t VALUES (1)": sqlite.Kind.EXPLAIN,
+        "SELECT 1": sqlite.StatementKind.READ,
+        "INSERT INTO t VALUES (1)": sqlite.StatementKind.WRITE,
+        "CREATE TABLE t (a)": sqlite.StatementKind.SCHEMA,
+        "ROLLBACK TO x": sqlite.StatementKind.ROLLBACK_TO,
+        "ROLLBACK": sqlite.StatementKind.ROLLBACK,
+        "EXPLAIN INSERT INTO t VALUES (1)": sqlite.StatementKind.EXPLAIN,
     }
     for sql, kind in kinds.items():
         assert sqlite.describe(comment.format(sql)).kind is kind
@@ -76,7 +76,7 @@ def test_a_comment_does_not_change_the_kind_of_a_statement(comment):
     ],
 )
 def test_keywords_in_strings_and_names_are_ignored(sql):
-    assert sqlite.describe(sql).kind is sqlite.Kind.WRITE
+    assert sqlite.describe(sql).kind is sqlite.StatementKind.WRITE
 
 
 def test_insert_or_fail_is_refused_in_any_spelling():

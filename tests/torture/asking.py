@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload
-from raftlog.coordinator.messages import Claim, ClaimAnswer, Draw, DrawnKeys
+from raftlog.coordinator.messages import ClaimAnswer, Draw, DrawnKeys, WriteLockClaim
 from raftlog.exceptions import (
     CommandFailed,
     NodeUnavailable,
@@ -251,7 +251,7 @@ class AttachedNode:
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self._nodes.client(self._nodes.pinned).read(timeout, done)
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return self._nodes.client(self._nodes.pinned).claim_write_lock(claim)
 
     def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:

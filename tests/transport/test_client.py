@@ -13,7 +13,7 @@ from unittest.mock import patch
 import pytest
 
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import Claim, ClaimStatus
+from raftlog.coordinator.messages import ClaimStatus, WriteLockClaim
 from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
@@ -353,7 +353,7 @@ def test_a_request_for_the_write_lock_ends_soon_if_the_node_is_stopped(
     client.status()
     node.pause()
     try:
-        answer = client.claim_write_lock(Claim(bytes(24), "test", 3600.0, 0.1))
+        answer = client.claim_write_lock(WriteLockClaim(bytes(24), "test", 3600.0, 0.1))
     finally:
         os.kill(node.process.pid, signal.SIGCONT)
     assert (answer.status, "gave no answer" in answer.reason) == (ClaimStatus.UNAVAILABLE, True)

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from raftlog.coordinator.messages import Claim
+from raftlog.coordinator.messages import WriteLockClaim
 from raftlog.exceptions import FrameRefused
 from raftlog.transport.client_messages import Request
 from raftlog.transport.leader_requests import LeaderRequests, is_running
@@ -21,7 +21,7 @@ ONE, TWO = b"k" * 24, b"l" * 24
 
 
 def arguments(key=ONE, timeout=1.0):
-    return {"key": key, "claim": msgspec.structs.astuple(Claim(key, "program", timeout, 1.0))}
+    return {"key": key, "claim": msgspec.structs.astuple(WriteLockClaim(key, "program", timeout, 1.0))}
 
 
 @pytest.fixture

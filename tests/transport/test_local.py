@@ -13,7 +13,7 @@ import pytest
 from raftlog.exceptions import TransportError
 from raftlog.runtime import clock
 from raftlog.runtime.deferred import run
-from raftlog.transport.client_messages import CLIENT_CODEC, Answer, Request
+from raftlog.transport.client_messages import CLIENT_CODEC, Request, RequestAnswer
 from raftlog.transport.close_codes import INTERNAL_ERROR
 from raftlog.transport.handshake import CLIENT, ClientHandshake
 from raftlog.transport.local import LocalConnection
@@ -60,7 +60,7 @@ def pair() -> Iterator[Pair]:
 
 
 def test_the_replies_of_one_batch_share_a_frame(pair: Pair) -> None:
-    answers = [Answer(number, b"") for number in range(5)]
+    answers = [RequestAnswer(number, b"") for number in range(5)]
     run([(pair.put, answer) for answer in answers])
     (frame,) = pair.client._read()
     assert pair.client._session.reader.messages(frame) == answers
@@ -68,7 +68,7 @@ def test_the_replies_of_one_batch_share_a_frame(pair: Pair) -> None:
 
 def test_replies_that_do_not_fit_the_socket_follow_in_order(pair: Pair) -> None:
     for number in range(200):
-        pair.put(Answer(number, LARGE))
+        pair.put(RequestAnswer(number, LARGE))
     received: list[int] = []
     while len(received) < 200:
         received += [answer.request_id for answer in pair.client.receive()]
@@ -78,14 +78,14 @@ def test_replies_that_do_not_fit_the_socket_follow_in_order(pair: Pair) -> None:
 def test_the_connection_ends_if_no_thread_can_send_the_rest(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     pair.inbound.report(lambda _: None, None)  # starts the thread that reports the end
     monkeypatch.setattr(threading.Thread, "start", Mock(side_effect=RuntimeError("can't start new thread")))
-    pair.put(Answer(1, LARGE * 100))
+    pair.put(RequestAnswer(1, LARGE * 100))
     with pytest.raises(TransportError):
         pair.receive_to_the_end()
 
 
 def test_a_client_that_never_reads_is_refused(pair: Pair) -> None:
     for number in range(1000):
-        pair.put(Answer(number, LARGE))
+        pair.put(RequestAnswer(number, LARGE))
     assert pair.inbound.refusals.as_data()["connections"] == {"overloaded": 1}
     assert pair.gone.wait(WAIT)
 

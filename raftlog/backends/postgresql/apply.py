@@ -26,7 +26,7 @@ from raftlog.backends.postgresql.row_text import record
 from raftlog.backends.postgresql.rows import TableRows
 from raftlog.backends.postgresql.settings import set_all
 from raftlog.backends.postgresql.setup import CANONICAL, make_tables
-from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.unblocker import parameters_of
 from raftlog.backends.postgresql.versions import Versions
 from raftlog.consensus.entries import KEY
@@ -349,7 +349,7 @@ class _Entry:
 
     # Rows
 
-    def _table(self, number: int) -> Table:
+    def _table(self, number: int) -> PostgreSQLTable:
         name, digest = self.write_set.tables[number]
         table_schema = self.schema.find(name)
         if table_schema is None or table_schema.digest != digest:
@@ -389,7 +389,7 @@ class _Entry:
                 self._write(table_schema, changed, rows, after)
 
     def _write(
-        self, table_schema: Table, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
+        self, table_schema: PostgreSQLTable, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
     ) -> None:
         literals = [table_schema.literal(new) for new in after]
         parameters: list[Any]
@@ -413,7 +413,7 @@ class _Entry:
             keys = [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
             self.cursor.defer(table_schema.delete_by_key(), keys)
 
-    def _predicted(self, table_schema: Table, step: Updates | Deletes) -> list[tuple[Any, ...]]:
+    def _predicted(self, table_schema: PostgreSQLTable, step: Updates | Deletes) -> list[tuple[Any, ...]]:
         """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
         must_read = table_schema.hidden_key or len(step.old) != len(step.rows)
         if must_read or not self.cursor.defers:
@@ -422,7 +422,7 @@ class _Entry:
         is_seen = all(not seen or seen == row_hash(old) for seen, old in zip(hashes, step.old, strict=True))
         return list(step.old) if is_seen else []
 
-    def _old_images(self, table_schema: Table, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
+    def _old_images(self, table_schema: PostgreSQLTable, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
         """Return the current images in the order of `rows`. Raises Refused if one is missing or has changed."""
         width = len(table_schema.key)
         if table_schema.hidden_key:

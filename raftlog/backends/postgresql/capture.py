@@ -21,7 +21,7 @@ from psycopg import Cursor
 from psycopg.errors import Diagnostic
 
 from raftlog.backends.postgresql.setup import CAPTURED
-from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.table_schema import PostgreSQLTable, Schema
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
 from raftlog.state_machine.transactions.spool import Spool
 from raftlog.state_machine.transactions.table_schema import TableSchema
@@ -78,7 +78,7 @@ class Capture:
         self._numbers, self._previous = array("q"), array("q")
         self._failure: Exception | None = None  # why a chunk could not be stored
         self._notes: dict[int, Note] = {0: Notifications([])}  # by number. 0 stands for any notification
-        self._old_schemas: dict[tuple[int, int], Table] = {}  # by (number of the last schema statement, OID)
+        self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}  # by (number of the last schema statement, OID)
         self.has_statements = False  # a schema statement was noted
 
     def _on_notice(self, diagnostic: Diagnostic) -> None:
@@ -135,7 +135,7 @@ class Capture:
         return self._parse(rows, last_chunk, table_schemas), table_schemas
 
     def _parse(self, rows: str, last_chunk: str, table_schemas: dict[int, TableSchema]) -> Iterator[Captured]:
-        numbers: dict[Table, int] = {}
+        numbers: dict[PostgreSQLTable, int] = {}
         notified: dict[tuple[str, str], None] = {}  # as in PostgreSQL, a transaction sends each only once
         path_of_apply = self._schema.default_path
         for kind, about, before, after, path in self._with_schemas(rows, last_chunk):
@@ -145,7 +145,7 @@ class Capture:
                 yield SearchPath(path_of_apply := path)
             if isinstance(about, Notifications):
                 notified[before, after] = None
-            elif not isinstance(about, Table):
+            elif not isinstance(about, PostgreSQLTable):
                 yield about
             elif kind != "T":
                 values = (about.image(before) if before else ()) + (about.image(after) if after else ())
@@ -165,7 +165,7 @@ class Capture:
         texts = chain((self._chunks[position].decode() for position in reversed(positions)), [rows])
         return chain.from_iterable(map(_changes, texts))
 
-    def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, Table | Note, str, str, str]]:
+    def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, PostgreSQLTable | Note, str, str, str]]:
         """Yield each change that was not rolled back, with its note or its table's schema at the time."""
         last_statement = 0
         for kind, number, before, after, path in self._all(rows, chunk):

@@ -26,7 +26,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.state_machine.computed import UNFINISHED_INDEX
-from raftlog.state_machine.tokens import Kind, Words, postgresql_tokens
+from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
 
 logger = logging.getLogger("raftlog.apply")
 
@@ -83,7 +83,7 @@ class ConcurrentIndex:
 
     def exists(self, cursor: psycopg.Cursor[Any]) -> bool:
         """Return whether the name is taken, so that the statement will fail or do nothing."""
-        name = self._name.text.lower() if self._name.kind == Kind.WORD else self._name.text
+        name = self._name.text.lower() if self._name.kind == TokenKind.WORD else self._name.text
         return bool(cursor.execute(_EXISTS, (name, self._table)).rowcount)
 
     def renaming(self, cursor: psycopg.Cursor[Any]) -> str:

@@ -33,7 +33,7 @@ from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.setup import EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING
 from raftlog.backends.postgresql.statements import StatementInfo, describe, replayable, savepoint_name
 from raftlog.backends.postgresql.transaction import Transaction
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.transactions.write_set import Replay, Statement
@@ -112,22 +112,24 @@ class StatementInterceptor(Transaction):
     def _handle(self, call: Call) -> None:
         info = call.info
         match info.kind:
-            case Kind.BEGIN:
+            case StatementKind.BEGIN:
                 self.raise_if_dead()
                 if self.state is State.IDLE:
                     self.ensure_open(modes=info.modes)  # now() is the time of this statement
-            case Kind.COMMIT:
+            case StatementKind.COMMIT:
                 self.commit()
-            case Kind.ROLLBACK:
+            case StatementKind.ROLLBACK:
                 self.check_end()
                 self.rollback()
-            case Kind.SAVEPOINT | Kind.RELEASE | Kind.ROLLBACK_TO:
+            case StatementKind.SAVEPOINT | StatementKind.RELEASE | StatementKind.ROLLBACK_TO:
                 self._savepoint(call)
             case _ if not self.in_autocommit:
                 self._inside(call)
-            case Kind.SCHEMA if info.is_concurrent and not self.applies:
+            case StatementKind.SCHEMA if info.is_concurrent and not self.applies:
                 self._run_concurrently(call)
-            case Kind.READ | Kind.SESSION | Kind.MAINTENANCE if (session := self._outside(info)) is not None:
+            case StatementKind.READ | StatementKind.SESSION | StatementKind.MAINTENANCE if (
+                session := self._outside(info)
+            ) is not None:
                 self._run_outside(session, call)
             case _:
                 self.alone(partial(self._inside, call))
@@ -160,7 +162,7 @@ class StatementInterceptor(Transaction):
         """Return the session in which a statement can run without a transaction, or None if it needs one."""
         if self.applies or info.word in ("LISTEN", "UNLISTEN", "LOCK"):  # PostgreSQL refuses that LOCK
             return self.local
-        if info.kind is not Kind.READ:
+        if info.kind is not StatementKind.READ:
             return self.router.last if self.router.is_pinned else self.local
         if self.router.is_pinned or info.needs_primary:
             return None
@@ -174,10 +176,12 @@ class StatementInterceptor(Transaction):
         info = call.info
         self.router.use(session)
         try:
-            with read_only(session.cursor) if info.kind is Kind.READ and info.word != "LOCK" else nullcontext():
+            with (
+                read_only(session.cursor) if info.kind is StatementKind.READ and info.word != "LOCK" else nullcontext()
+            ):
                 self._send_call(session, call)
         except errors.ReadOnlySqlTransaction:  # it reaches a function that writes
-            self.alone(partial(self._inside, call._replace(info=replace(info, kind=Kind.CODE))))
+            self.alone(partial(self._inside, call._replace(info=replace(info, kind=StatementKind.CODE))))
         if info.sets_context and not self.applies:
             self.router.settings_changed(session)
             if info.word in ("RESET", "DISCARD"):
@@ -189,20 +193,22 @@ class StatementInterceptor(Transaction):
     def _inside(self, call: Call) -> None:
         info = call.info
         self.raise_if_dead()
-        self.ensure_open(writes=info.kind in (Kind.WRITE, Kind.SCHEMA))
+        self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
         if not self.applies:
             self.router.confirm()
         if self.applies or self.session.status is TransactionStatus.INERROR:
             self._send_call(self.session, call)
-        elif info.kind is Kind.SEVERAL:
+        elif info.kind is StatementKind.SEVERAL:
             self._run_several(call)
         elif info.word in ("LISTEN", "UNLISTEN"):
             self.listens.append(("", self._merged(call.sql, call.parameters)))
             self._send_call(self.session, call._replace(sql=_NO_RESULT, parameters=None))
         elif self._note(info):
             self._run_code(call)
-        elif info.kind is Kind.SCHEMA or (info.word == "TRUNCATE" and self.execute_internally(_HIDES_ROWS)[0][0]):
-            self._change_schema(call._replace(info=replace(info, kind=Kind.SCHEMA)))
+        elif info.kind is StatementKind.SCHEMA or (
+            info.word == "TRUNCATE" and self.execute_internally(_HIDES_ROWS)[0][0]
+        ):
+            self._change_schema(call._replace(info=replace(info, kind=StatementKind.SCHEMA)))
         elif not (self._may_be_large(call) and self._run_limited(call)):
             self._send_call(self.session, call)
         if any("advisory" in name for name in info.calls) and not self.applies:  # it guards things outside the database
@@ -214,16 +220,16 @@ class StatementInterceptor(Transaction):
         self.prevents_prepare |= info.prevents_prepare
         self.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
         self.sets_context |= info.sets_context and not info.is_local
-        if info.kind is Kind.SESSION:  # a query of the catalog would fix the transaction's snapshot
+        if info.kind is StatementKind.SESSION:  # a query of the catalog would fix the transaction's snapshot
             return False
-        schema, writes = self.session.schema, info.kind is not Kind.READ or info.needs_primary
+        schema, writes = self.session.schema, info.kind is not StatementKind.READ or info.needs_primary
         if info.word in ("LOCK", "SHOW"):
             return False
         self.may_write |= writes or schema.needs_primary(info.words, info.calls)
-        if schema.needs_primary(info.words & schema.views(), frozenset()) and info.kind is not Kind.SCHEMA:
+        if schema.needs_primary(info.words & schema.views(), frozenset()) and info.kind is not StatementKind.SCHEMA:
             return True  # the view may call any function
-        if info.kind in (Kind.CODE, Kind.SCHEMA):
-            return info.kind is Kind.CODE
+        if info.kind in (StatementKind.CODE, StatementKind.SCHEMA):
+            return info.kind is StatementKind.CODE
         functions, tables = schema.code()
         return not info.calls.isdisjoint(functions) or (writes and not info.words.isdisjoint(tables))
 
@@ -276,7 +282,9 @@ class StatementInterceptor(Transaction):
         call = call._replace(sql=replayable(text) if call.info.word == "REFRESH" else text, parameters=None)
         capture.before_statement()
         self.altered = self.altered or Altering(session)
-        may_be_temporary = session.has_temporary or call.info.kind is not Kind.SCHEMA or call.info.names_temporary
+        may_be_temporary = (
+            session.has_temporary or call.info.kind is not StatementKind.SCHEMA or call.info.names_temporary
+        )
         if may_be_temporary and self._changes_temporary(call):
             return
         own_settings = settings.read(session.cursor, self.router.setting_names)
@@ -319,19 +327,21 @@ class StatementInterceptor(Transaction):
     def _savepoint(self, call: Call) -> None:
         """SAVEPOINT, RELEASE or ROLLBACK TO."""
         kind = call.info.kind
-        if self.state is State.DEAD and kind is not Kind.SAVEPOINT:
+        if self.state is State.DEAD and kind is not StatementKind.SAVEPOINT:
             return  # the next statement raises the reason; Django's own error would hide one raised here
         self.raise_if_dead()
         if not self.in_autocommit:
             self.ensure_open()  # otherwise PostgreSQL reports that there is no transaction
         self._send_call(self.session, call)
         name = savepoint_name(call.sql)
-        if kind is Kind.SAVEPOINT:
+        if kind is StatementKind.SAVEPOINT:
             self.listens.append((name, ""))
         elif marks := [at for at, (each, _) in enumerate(self.listens) if each == name]:
             since = self.listens[marks[-1] :]
-            self.listens[marks[-1] :] = since[:1] if kind is Kind.ROLLBACK_TO else [each for each in since if each[1]]
-        if kind is Kind.ROLLBACK_TO and self.altered is not None:
+            self.listens[marks[-1] :] = (
+                since[:1] if kind is StatementKind.ROLLBACK_TO else [each for each in since if each[1]]
+            )
+        if kind is StatementKind.ROLLBACK_TO and self.altered is not None:
             self.session.schema.forget()
 
     def set_manual(self, manual: bool) -> None:
@@ -347,13 +357,13 @@ class StatementInterceptor(Transaction):
             raise NotReplicable(info.refusal)
         is_alone = self.in_autocommit
         with self.request():
-            if is_alone and info.kind is Kind.READ and self._outside(info):
+            if is_alone and info.kind is StatementKind.READ and self._outside(info):
                 cursor.use_session(self.router.use(self.local))
                 with read_only(self.local.cursor):
                     yield
                 return
             self.raise_if_dead()
-            self.ensure_open(writes=info.kind is Kind.WRITE)
+            self.ensure_open(writes=info.kind is StatementKind.WRITE)
             try:
                 self.ran_code |= self._note(info)
                 cursor.use_session(self.session)
@@ -453,7 +463,7 @@ class StatementInterceptor(Transaction):
         return session.has_temporary and not info.words.isdisjoint(settings.query(session.cursor, _OBJECTS)[0][2])
 
     def _run_as_schema(self, call: Call, sql: str) -> None:
-        info = replace(describe(sql), kind=Kind.SCHEMA)
+        info = replace(describe(sql), kind=StatementKind.SCHEMA)
         self.alone(partial(self._inside, call._replace(sql=sql, parameters=None, info=info)))
 
     def _build_index(self, call: Call, index: ConcurrentIndex) -> bool:

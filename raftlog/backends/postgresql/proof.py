@@ -6,11 +6,11 @@ from typing import Any
 
 import psycopg
 
-from raftlog.backends.postgresql.table_schema import Table
+from raftlog.backends.postgresql.table_schema import PostgreSQLTable
 from raftlog.state_machine.transactions.write_set import Replay
 
 
-def run_proved(cursor: psycopg.Cursor[Any], table_schema: Table, step: Replay) -> tuple[int, int]:
+def run_proved(cursor: psycopg.Cursor[Any], table_schema: PostgreSQLTable, step: Replay) -> tuple[int, int]:
     """Return the number of rows and their checksum. The session must have the step's settings."""
     row = f"ROW({', '.join(table_schema.names(step.columns))})::text"
     sql = (

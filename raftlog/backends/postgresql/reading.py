@@ -16,7 +16,7 @@ from raftlog.backends.postgresql.gate import begin_consistent
 from raftlog.backends.postgresql.pipeline import Pipeline
 from raftlog.backends.postgresql.row_text import Image, fields
 from raftlog.backends.postgresql.setup import CANONICAL, own_schema
-from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.versions import Versions
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
@@ -103,11 +103,11 @@ class Snapshot(BaseSnapshot):
             return self._versions.positions().last_schema
         return self._versions.table(table).changed  # rows have no versions of their own
 
-    def _computed(self, table_schema: Table) -> dict[str, str]:
+    def _computed(self, table_schema: PostgreSQLTable) -> dict[str, str]:
         return {} if table_schema.is_view else computed_by_postgresql(self._cursor, table_schema.sql_name)
 
     def _images(
-        self, table_schema: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: PostgreSQLTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> Iterator[Image]:
         """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
         key = (
@@ -135,12 +135,12 @@ class Snapshot(BaseSnapshot):
         both = self._cursor.execute(sql.encode(), parameters or None).fetchall()
         return (table_schema.image(literal) + fields(more) for literal, more in both)
 
-    def _bound(self, table_schema: Table) -> str:
+    def _bound(self, table_schema: PostgreSQLTable) -> str:
         if table_schema.hidden_key:
             return "%s"
         return f"({', '.join(f'%s::text::{table_schema.types[position]}' for position in table_schema.key)})"
 
-    def _image(self, table_schema: Table, key: list[Any]) -> list[Any] | None:
+    def _image(self, table_schema: PostgreSQLTable, key: list[Any]) -> list[Any] | None:
         parameters = [table_schema.key_literal(key)] if table_schema.hidden_key else table_schema.key_arrays([key])
         found = self._cursor.execute(table_schema.select_by_key().encode(), parameters).fetchall()
         if not found:

@@ -14,7 +14,7 @@ import psycopg
 from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
 from raftlog.backends.postgresql.settings import query
 from raftlog.backends.postgresql.table_schema import REPLICATED, Schema
-from raftlog.state_machine.tokens import Kind, Words, postgresql_tokens
+from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
 from raftlog.state_machine.transactions.write_set import Replay
 
 _CLOCKS: Final = ("NOW", "STATEMENT_TIMESTAMP", "TRANSACTION_TIMESTAMP")
@@ -82,11 +82,11 @@ def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
     calls, names = set(), set()
     for words in texts:
         for position, token in enumerate(words.tokens):
-            if token.kind == Kind.STRING and token.text.strip().lower().partition(" ")[0] in _MOMENTS:
+            if token.kind == TokenKind.STRING and token.text.strip().lower().partition(" ")[0] in _MOMENTS:
                 return True
             if words[position] in _VARYING_WORDS:
                 return True
-            if token.kind in (Kind.WORD, Kind.NAME) and words[position + 1] == "(":
+            if token.kind in (TokenKind.WORD, TokenKind.NAME) and words[position + 1] == "(":
                 calls.add(name_at(words, position))
         names |= _names(words)
     parameters = (list(calls), _BY_SETTINGS, list(names))
@@ -94,7 +94,9 @@ def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
 
 
 def _names(words: Words) -> set[str]:
-    return {name_at(words, at) for at, token in enumerate(words.tokens) if token.kind in (Kind.WORD, Kind.NAME)}
+    return {
+        name_at(words, at) for at, token in enumerate(words.tokens) if token.kind in (TokenKind.WORD, TokenKind.NAME)
+    }
 
 
 def _clock_calls(words: Words) -> Iterator[range]:

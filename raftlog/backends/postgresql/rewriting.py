@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.state_machine.tokens import Kind, Token, Words, postgresql_tokens
+from raftlog.state_machine.tokens import Token, TokenKind, Words, postgresql_tokens
 from raftlog.state_machine.transactions.table_schema import quoted
 
 _CALLS: Final = r"(?<![\w.])(?:pg_catalog\.)?(pg_notify)\s*\("
@@ -76,7 +76,7 @@ def _literal(text: str) -> str:
 def is_rewritten(words: Words) -> bool:
     """Return whether a statement needs rewritten()."""
     if words[0] == "DO":
-        return any(token.kind == Kind.STRING and _MENTIONS.search(token.text) for token in words.tokens)
+        return any(token.kind == TokenKind.STRING and _MENTIONS.search(token.text) for token in words.tokens)
     return words[0] == "NOTIFY" or any(_is_call(words, position) for position in range(len(words)))
 
 
@@ -102,7 +102,9 @@ def _edits(sql: str, words: Words, language: str) -> Iterator[tuple[int, int, st
             yield tokens[position - 2 * (before == ".")].start, token.stop, f"raftlog.{words.text(position)}"
         elif words[position] == "NOTIFY" and _is_notify(words, position, language):
             channel = tokens[position + 1]
-            name = _literal(channel.text if channel.kind == Kind.NAME else _folded(sql[channel.start : channel.stop]))
+            name = _literal(
+                channel.text if channel.kind == TokenKind.NAME else _folded(sql[channel.start : channel.stop])
+            )
             last = _end(words, position, ";") - 1
             payload = sql[tokens[position + 3].start : tokens[last].stop] if last > position + 2 else "NULL"
             if language == "rule":
@@ -116,7 +118,7 @@ def _edits(sql: str, words: Words, language: str) -> Iterator[tuple[int, int, st
             last = _end(words, position, ";", "INTO", "USING", "LOOP") - 1
             yield token.stop, token.stop, f" {_WRAPPER}(("
             yield tokens[last].stop, tokens[last].stop, ")::text)"
-        elif token.kind == Kind.STRING and words[0] == "DO" and _MENTIONS.search(token.text):
+        elif token.kind == TokenKind.STRING and words[0] == "DO" and _MENTIONS.search(token.text):
             yield token.start, token.stop, _requoted(sql, token, rewritten(token.text, "plpgsql"))
 
 
@@ -126,7 +128,7 @@ def _folded(name: str) -> str:
 
 def _is_notify(words: Words, position: int, language: str) -> bool:
     is_first = not position or words[position - 1] in _STARTS[language]
-    is_named = position + 1 < len(words) and words.tokens[position + 1].kind in (Kind.WORD, Kind.NAME)
+    is_named = position + 1 < len(words) and words.tokens[position + 1].kind in (TokenKind.WORD, TokenKind.NAME)
     is_declaration = words.find(("BEGIN",)) > position  # of a variable with that name
     return is_first and is_named and not is_declaration and words[position + 2] in (",", ";", "")
 
@@ -152,7 +154,7 @@ def rewritten(sql: str, language: str = "sql") -> str:
     words = Words(postgresql_tokens(sql))
     # The name of a channel does not count, or a second pass could have another result.
     has_dynamic = any(
-        token.kind == Kind.STRING and _MENTIONS.search(token.text) and words.text(position - 2) != "pg_notify"
+        token.kind == TokenKind.STRING and _MENTIONS.search(token.text) and words.text(position - 2) != "pg_notify"
         for position, token in enumerate(words.tokens)
     )
     edits = [edit for edit in _edits(sql, words, language) if has_dynamic or edit[0] < edit[1]]
@@ -168,7 +170,7 @@ def _restored(sql: str, language: str) -> str:
         is_action = text.startswith(("with raftlog_notify ", "insert into raftlog . no_rows"))
         if is_action and words.text(start - 3) != "raftlog_notify":
             tokens = words.tokens[start : _end(words, start, ";")]
-            channel, *payload = (token for token in tokens if token.kind == Kind.STRING)
+            channel, *payload = (token for token in tokens if token.kind == TokenKind.STRING)
             action = ", ".join([f"NOTIFY {quoted(channel.text)}", *(sql[each.start : each.stop] for each in payload)])
             sql = sql[: tokens[0].start] + action + sql[tokens[-1].stop :]
     return re.sub(r"(?i)raftlog\.(pg_notify)\b", r"\1", sql).replace(_WRAPPER, "")

@@ -14,7 +14,7 @@ import psycopg
 import psycopg.sql
 
 from raftlog.backends.postgresql.row_text import Image
-from raftlog.backends.postgresql.table_schema import Schema, Table
+from raftlog.backends.postgresql.table_schema import PostgreSQLTable, Schema
 from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.altered import BATCH
 from raftlog.state_machine.transactions.table_schema import quoted
@@ -32,10 +32,10 @@ class TableRows:
         self._cursor = cursor
         self._schema = schema
 
-    def table_schema_of(self, name: str) -> Table | None:
+    def table_schema_of(self, name: str) -> PostgreSQLTable | None:
         return self._schema.find(name)
 
-    def images(self, table_schema: Table, *, in_order: bool = False) -> Iterator[Image]:
+    def images(self, table_schema: PostgreSQLTable, *, in_order: bool = False) -> Iterator[Image]:
         order = ""
         if in_order:
             key = (
@@ -48,16 +48,16 @@ class TableRows:
         for (literal,) in self._cursor.stream(sql.encode()):
             yield table_schema.image(literal)
 
-    def is_small(self, table_schema: Table) -> bool:
+    def is_small(self, table_schema: PostgreSQLTable) -> bool:
         """Even a few rows take several pages, with their free space map and TOAST index."""
         sql = "SELECT pg_table_size(to_regclass(%s)) <= %s"
         return bool(self._cursor.execute(sql, (table_schema.sql_name, 2 * altered.SMALL)).fetchall()[0][0])
 
-    def keeps_sum(self, table_schema: Table) -> bool:
+    def keeps_sum(self, table_schema: PostgreSQLTable) -> bool:
         return not table_schema.is_view
 
     @contextmanager
-    def old_rows_may_stay(self, table_schema: Table) -> Iterator[None]:
+    def old_rows_may_stay(self, table_schema: PostgreSQLTable) -> Iterator[None]:
         """Within this context, rows that violate a NOT VALID constraint can be rewritten."""
         constraints = self._cursor.execute(_NOT_VALID, (table_schema.sql_name,)).fetchall()
         table = f"ALTER TABLE {table_schema.sql_name}"
@@ -72,12 +72,12 @@ class TableRows:
                     f"COMMENT ON CONSTRAINT {quoted(name)} ON {table_schema.sql_name} IS {text}".encode()
                 )
 
-    def set_column(self, table_schema: Table, position: int, value: str | None) -> None:
+    def set_column(self, table_schema: PostgreSQLTable, position: int, value: str | None) -> None:
         (name,) = table_schema.names([position])
         sql = f"UPDATE ONLY {table_schema.sql_name} SET {name} = %s::text::{table_schema.types[position]}"
         self._cursor.execute(f"{sql} WHERE {name}::text IS DISTINCT FROM %s".encode(), (value, value))
 
-    def set_columns(self, table_schema: Table, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
+    def set_columns(self, table_schema: PostgreSQLTable, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
         literals = []
         for row in rows:
             image: list[Any] = [None] * len(table_schema.columns)
@@ -86,7 +86,9 @@ class TableRows:
             literals.append(table_schema.literal(image))
         self._cursor.execute(table_schema.update_from_rows(columns).encode(), (literals,))
 
-    def replace(self, table_schema: Table, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+    def replace(
+        self, table_schema: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
+    ) -> None:
         """No trigger fires, so rows that refer to these stay as they are."""
         if table_schema.is_view:
             self._refill(table_schema, obsolete, images)
@@ -100,12 +102,14 @@ class TableRows:
             self._cursor.execute(table_schema.delete_by_key().encode(), parameters)
         self._insert(table_schema, images)
 
-    def _insert(self, table_schema: Table, images: Sequence[Sequence[Any]]) -> None:
+    def _insert(self, table_schema: PostgreSQLTable, images: Sequence[Sequence[Any]]) -> None:
         for start in range(0, len(images), BATCH):
             literals = [table_schema.literal(image) for image in images[start : start + BATCH]]
             self._cursor.execute(table_schema.insert().encode(), (literals,))
 
-    def _refill(self, view: Table, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+    def _refill(
+        self, view: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
+    ) -> None:
         """Refill a materialized view by briefly marking it as a table, because otherwise only its query can fill it.
 
         If the role may not change the catalog, the view keeps the rows that its query returns on this host.
@@ -123,5 +127,5 @@ class TableRows:
             self._cursor.execute("ROLLBACK TO raftlog_view")
         self._cursor.execute("RELEASE raftlog_view")
 
-    def _become(self, view: Table, kind: str) -> None:
+    def _become(self, view: PostgreSQLTable, kind: str) -> None:
         self._cursor.execute("UPDATE pg_class SET relkind = %s WHERE oid = to_regclass(%s)", (kind, view.sql_name))

@@ -11,19 +11,18 @@ from typing import Final
 
 from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.postgresql.rewriting import is_rewritten
-from raftlog.backends.statements import KINDS, Kind
-from raftlog.state_machine.tokens import Kind as TokenKind
-from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens
+from raftlog.backends.statements import KINDS, StatementKind
+from raftlog.state_machine.tokens import TokenKind, Words, postgresql_statements, postgresql_tokens
 
 _KINDS: Final = {
     **KINDS,
-    **dict.fromkeys(("MERGE", "TRUNCATE", "EXECUTE"), Kind.WRITE),
-    **dict.fromkeys(("COMMENT", "GRANT", "REVOKE", "REFRESH", "SECURITY", "REASSIGN", "IMPORT"), Kind.SCHEMA),
-    **dict.fromkeys(("DO", "CALL"), Kind.CODE),
-    "START": Kind.BEGIN,
-    "ABORT": Kind.ROLLBACK,
-    **dict.fromkeys(("SET", "RESET", "LISTEN", "UNLISTEN", "DISCARD"), Kind.SESSION),
-    **dict.fromkeys(("VACUUM", "ANALYZE", "ANALYSE", "REINDEX", "CLUSTER", "CHECKPOINT"), Kind.MAINTENANCE),
+    **dict.fromkeys(("MERGE", "TRUNCATE", "EXECUTE"), StatementKind.WRITE),
+    **dict.fromkeys(("COMMENT", "GRANT", "REVOKE", "REFRESH", "SECURITY", "REASSIGN", "IMPORT"), StatementKind.SCHEMA),
+    **dict.fromkeys(("DO", "CALL"), StatementKind.CODE),
+    "START": StatementKind.BEGIN,
+    "ABORT": StatementKind.ROLLBACK,
+    **dict.fromkeys(("SET", "RESET", "LISTEN", "UNLISTEN", "DISCARD"), StatementKind.SESSION),
+    **dict.fromkeys(("VACUUM", "ANALYZE", "ANALYSE", "REINDEX", "CLUSTER", "CHECKPOINT"), StatementKind.MAINTENANCE),
 }
 
 # Django writes these words before a parenthesis. None of them can be a project's function.
@@ -74,9 +73,9 @@ _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FRO
 
 @dataclass(frozen=True, slots=True)
 class StatementInfo:
-    """Describes a single SQL statement. For Kind.SEVERAL only `refusal` and `parts` are meaningful."""
+    """Describes a single SQL statement. For StatementKind.SEVERAL only `refusal` and `parts` are meaningful."""
 
-    kind: Kind
+    kind: StatementKind
     # The main keyword in uppercase. For WITH … INSERT it is INSERT.
     word: str = ""
     # The reason for rejecting it, or "" if it is allowed.
@@ -98,7 +97,7 @@ class StatementInfo:
     words: frozenset[str] = frozenset()
     # Names before a parenthesis, which may be functions, excluding the most common ones.
     calls: frozenset[str] = frozenset()
-    # The statements of a text of Kind.SEVERAL.
+    # The statements of a text of StatementKind.SEVERAL.
     parts: tuple[str, ...] = ()
 
 
@@ -117,20 +116,22 @@ def describe(sql: str) -> StatementInfo:
         if token.kind in (TokenKind.WORD, TokenKind.NAME)
     }
     kind = _kind(word, words)
-    is_notifying = kind is not Kind.SCHEMA and is_rewritten(words)
+    is_notifying = kind is not StatementKind.SCHEMA and is_rewritten(words)
     first_mode = 1 + (words[1] in ("WORK", "TRANSACTION"))
     return StatementInfo(
         kind=kind,
         word=word,
         refusal=refusal and f"{word} is refused: {refusal}",
-        modes=" ".join(words[at] for at in range(first_mode, len(words))).rstrip("; ") if kind is Kind.BEGIN else "",
+        modes=" ".join(words[at] for at in range(first_mode, len(words))).rstrip("; ")
+        if kind is StatementKind.BEGIN
+        else "",
         needs_primary=is_notifying or word in _PINNING or words.has(("FOR",), _LOCKS) or words.has(_WRITES + _CLOCKS),
         may_pin=word in _PINNING or any("advisory" in name and "xact" not in name for name in names.values()),
         prevents_prepare=words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
         may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
         names_in_values=words.has(("SET_CONFIG",), ("(",)) and any(token.text.startswith("%") for token in tokens),
-        sets_context=kind is Kind.SESSION or words.has(("SET_CONFIG",), ("(",)),
+        sets_context=kind is StatementKind.SESSION or words.has(("SET_CONFIG",), ("(",)),
         is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
         names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
         is_rewritten=is_notifying,
@@ -144,23 +145,25 @@ def describe(sql: str) -> StatementInfo:
 
 def _several(parts: tuple[str, ...]) -> StatementInfo:
     found = [describe(part) for part in parts]
-    if found[0].kind is Kind.BEGIN and found[-1].kind is Kind.COMMIT:  # the text is one transaction anyway
+    if (
+        found[0].kind is StatementKind.BEGIN and found[-1].kind is StatementKind.COMMIT
+    ):  # the text is one transaction anyway
         parts, found = parts[1:-1], found[1:-1]
     refusal = next((info.refusal for info in found if info.refusal), "")
-    if any(info.kind in (Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK) for info in found):
+    if any(info.kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK) for info in found):
         refusal = "BEGIN, COMMIT and ROLLBACK among several statements are refused: use atomic()"
-    return StatementInfo(Kind.SEVERAL, refusal=refusal, parts=parts)
+    return StatementInfo(StatementKind.SEVERAL, refusal=refusal, parts=parts)
 
 
-def _kind(word: str, words: Words) -> Kind:
+def _kind(word: str, words: Words) -> StatementKind:
     if word == "COPY":
         direction = next((words[position] for position in words.at_top() if words[position] in ("FROM", "TO")), "")
-        return Kind.WRITE if direction == "FROM" else Kind.READ
+        return StatementKind.WRITE if direction == "FROM" else StatementKind.READ
     if word == "SELECT" and any(words[position] == "INTO" for position in words.at_top()):
-        return Kind.SCHEMA
+        return StatementKind.SCHEMA
     if word == "ROLLBACK" and words.has(("TO",)):
-        return Kind.ROLLBACK_TO
-    return _KINDS.get(word, Kind.READ)
+        return StatementKind.ROLLBACK_TO
+    return _KINDS.get(word, StatementKind.READ)
 
 
 def _refusal(word: str, words: Words) -> str:

@@ -97,7 +97,7 @@ class _Column(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Table(TableSchema):
+class PostgreSQLTable(TableSchema):
     """A TableSchema whose statements are PostgreSQL's."""
 
     # Quoted, with its schema.
@@ -240,8 +240,8 @@ class Catalog:
     Connections share it (sessions.py). That is safe because the dicts only grow, and concurrent loads agree.
     """
 
-    by_oid: dict[int, Table] = field(default_factory=dict)
-    by_name: dict[str, Table] = field(default_factory=dict)
+    by_oid: dict[int, PostgreSQLTable] = field(default_factory=dict)
+    by_name: dict[str, PostgreSQLTable] = field(default_factory=dict)
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
 
 
@@ -274,15 +274,15 @@ class Schema:
     def sql_name(self, name: str) -> str:
         return ".".join(map(quoted, self._split(name)))
 
-    def table(self, name: str) -> Table:
+    def table(self, name: str) -> PostgreSQLTable:
         """Raises KeyError if there is no such table."""
         table_schema = self._catalog.by_name.get(name)
         return table_schema or self._load("n.nspname = %s AND c.relname = %s", *self._split(name))
 
-    def table_by_oid(self, oid: int) -> Table:
+    def table_by_oid(self, oid: int) -> PostgreSQLTable:
         return self._catalog.by_oid.get(oid) or self._load("c.oid = %s", oid)
 
-    def find(self, name: str) -> Table | None:
+    def find(self, name: str) -> PostgreSQLTable | None:
         try:
             return self.table(name)
         except KeyError:
@@ -310,7 +310,7 @@ class Schema:
         names = self._names(_ON_PRIMARY)
         return not names.isdisjoint(words) or any(f"{name}()" in names for name in calls)
 
-    def referenced(self, table: Table, *, is_parent: bool) -> set[str]:
+    def referenced(self, table: PostgreSQLTable, *, is_parent: bool) -> set[str]:
         """Return the tables on the other side of a table's foreign keys."""
         own, other = ("confrelid", "conrelid") if is_parent else ("conrelid", "confrelid")
         return {self.name(*row) for row in self._rows(_REFERENCED.format(own=own, other=other), table.sql_name)}
@@ -321,7 +321,7 @@ class Schema:
     def _rows(self, sql: str, *parameters: object) -> list[Any]:
         return query(self._cursor, sql, *parameters)
 
-    def _load(self, where: str, *parameters: object) -> Table:
+    def _load(self, where: str, *parameters: object) -> PostgreSQLTable:
         found = self._rows(_TABLE + where, *parameters)
         if not found:
             raise KeyError(parameters[-1])
@@ -338,7 +338,7 @@ class Schema:
         name = self.name(schema, table)
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
-        table_schema = Table(
+        table_schema = PostgreSQLTable(
             name=name,
             columns=tuple(positions),
             key=key or tuple(range(len(stored))),

@@ -15,8 +15,8 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
-from raftlog.state_machine.sqlite.schema import Schema, Table, affinity
-from raftlog.state_machine.tokens import Kind, sqlite_tokens
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable, affinity
+from raftlog.state_machine.tokens import TokenKind, sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated
 from raftlog.state_machine.transactions.write_set import Addition
 
@@ -96,12 +96,12 @@ def _has_unsafe_check(definition: str) -> bool:
     """Return whether a CHECK could raise another error than its own, which would stop apply on every host."""
     tokens, depth = sqlite_tokens(definition), 0
     for before, token in zip(tokens, tokens[1:], strict=False):  # noqa: RUF007
-        if not depth and (before.kind, before.text) != (Kind.WORD, "CHECK"):
+        if not depth and (before.kind, before.text) != (TokenKind.WORD, "CHECK"):
             continue
-        if token.kind == Kind.WORD and token.text not in _SAFE_WORDS:
+        if token.kind == TokenKind.WORD and token.text not in _SAFE_WORDS:
             return True
-        if token.kind == Kind.OTHER:
-            if not re.fullmatch(_SAFE_SIGNS, token.text) or (before.kind, token.text) == (Kind.NAME, "("):
+        if token.kind == TokenKind.OTHER:
+            if not re.fullmatch(_SAFE_SIGNS, token.text) or (before.kind, token.text) == (TokenKind.NAME, "("):
                 return True
             if (before.text, token.text) == ("-", ">"):  # JSON's operator
                 return True
@@ -109,7 +109,7 @@ def _has_unsafe_check(definition: str) -> bool:
     return False
 
 
-def _columns_of(schema: Schema, table: Table) -> Columns:
+def _columns_of(schema: Schema, table: SQLiteTable) -> Columns:
     """No column is changeable if the database computes anything from the table's rows."""
     name, definition, declared = table.name, schema.definition(table.name), schema.declared_types(table.name)
     if (
@@ -139,7 +139,7 @@ class Additions:
 
     def __init__(self, capture: Capture) -> None:
         self._capture = capture
-        self._known: dict[str, tuple[Table, Columns]] = {}
+        self._known: dict[str, tuple[SQLiteTable, Columns]] = {}
         self.tables: set[str] = set()  # those that the open transaction has added to
 
     def columns(self, name: str) -> Columns:

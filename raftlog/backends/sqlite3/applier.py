@@ -17,7 +17,7 @@ import msgspec
 from raftlog.backends.sqlite3.entry import SqliteEntry
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.state_machine.failures import describe_refusal, is_refusal
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -117,39 +117,41 @@ class TableRows:
         cursor.row_factory = None
         return cursor
 
-    def table_schema_of(self, name: str) -> Table | None:
+    def table_schema_of(self, name: str) -> SQLiteTable | None:
         try:
             return self._schema.table(name)
         except (KeyError, UnsupportedTable):  # a write to it raises this error
             return None
 
-    def images(self, table_schema: Table, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
+    def images(self, table_schema: SQLiteTable, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
         order = (
             f" ORDER BY {', '.join(quoted(table_schema.columns[at]) for at in table_schema.key)}" if in_order else ""
         )
         return iter(self._cursor().execute(table_schema.select() + order))
 
-    def is_small(self, table_schema: Table) -> bool:
+    def is_small(self, table_schema: SQLiteTable) -> bool:
         with closing(self._cursor()) as cursor:
             sizes = accumulate(len(_encode(image)) for image in cursor.execute(table_schema.select()))
             return all(size <= altered.SMALL for size in sizes)
 
-    def keeps_sum(self, table_schema: Table) -> bool:
+    def keeps_sum(self, table_schema: SQLiteTable) -> bool:
         return True
 
-    def old_rows_may_stay(self, table_schema: Table) -> AbstractContextManager[None]:
+    def old_rows_may_stay(self, table_schema: SQLiteTable) -> AbstractContextManager[None]:
         return nullcontext()  # SQLite has no constraints that apply to new rows only
 
-    def set_column(self, table_schema: Table, position: int, value: Any) -> None:
+    def set_column(self, table_schema: SQLiteTable, position: int, value: Any) -> None:
         self._cursor().execute(
             f"UPDATE main.{quoted(table_schema.name)} SET {quoted(table_schema.columns[position])} = ?", (value,)
         )
 
-    def set_columns(self, table_schema: Table, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
+    def set_columns(self, table_schema: SQLiteTable, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
         width = len(table_schema.key)
         self._cursor().executemany(table_schema.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
 
-    def replace(self, table_schema: Table, removed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]) -> None:
+    def replace(
+        self, table_schema: SQLiteTable, removed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
+    ) -> None:
         """Update rows whose key remains, because deleting them could trigger foreign key actions."""
         old, new = ({table_schema.key_of(image) for image in rows} for rows in (removed, images))
         everything = range(len(table_schema.columns))

@@ -13,7 +13,7 @@ from typing import Final
 from raftlog.backends.sqlite3 import pragmas
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.statements import StatementInfo
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off, cannot_replay_virtual
 from raftlog.state_machine.sqlite.virtual_tables import NONE, VirtualTables
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
@@ -134,7 +134,7 @@ class Authorizer:
 
     def _is_schema(self, info: StatementInfo) -> bool:
         """Return whether this is a schema statement. That includes a SELECT whose functions write."""
-        return self.is_replayed and info.kind is not Kind.WRITE
+        return self.is_replayed and info.kind is not StatementKind.WRITE
 
     def _row_refusal(self, table: str, info: StatementInfo | None) -> str:
         if info is None or not self.may_write:

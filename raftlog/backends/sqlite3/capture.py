@@ -24,7 +24,7 @@ from raftlog.backends.sqlite3.changes import Changes
 from raftlog.backends.sqlite3.entry import References
 from raftlog.backends.sqlite3.replaced import in_parts, replacing_triggers
 from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable, quoted
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
 
@@ -36,7 +36,7 @@ class ManyRows(Exception):
     """Stops a statement that has reached RowSink.rows_left."""
 
 
-def table_schema_of(schema: Schema, table: str) -> Table | None:
+def table_schema_of(schema: Schema, table: str) -> SQLiteTable | None:
     """Return None for a view or a missing or unsupported table. The statement itself will raise any error."""
     try:
         return schema.table(table)
@@ -44,7 +44,7 @@ def table_schema_of(schema: Schema, table: str) -> Table | None:
         return None
 
 
-def trigger_statements(number: int, table_schema: Table) -> Iterator[str]:
+def trigger_statements(number: int, table_schema: SQLiteTable) -> Iterator[str]:
     """Yield the CREATE statements for a table's triggers. `number` identifies the table to the SQL functions."""
     table = quoted(table_schema.name)
     old = [f"OLD.{quoted(column)}" for column in table_schema.columns]
@@ -66,7 +66,9 @@ def trigger_statements(number: int, table_schema: Table) -> Iterator[str]:
         )
 
 
-def changed_rows(changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> Iterator[tuple[Table, Any, Any]]:
+def changed_rows(
+    changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]
+) -> Iterator[tuple[SQLiteTable, Any, Any]]:
     """Yield the table, old image and new image of each changed row. An insert has no old image, a delete no new one."""
     for change in changes:
         if not isinstance(change, tuple):
@@ -90,7 +92,7 @@ class RowSink:
         # this nor `enabled` is set, a changed row is an error.
         self.muted = False
         # Trigger number -> its table. Capture and Pausing.resume() maintain it.
-        self.table_schemas: dict[int, Table] = {}
+        self.table_schemas: dict[int, SQLiteTable] = {}
         self.clear()
 
     def clear(self, *, enabled: bool = False) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 from raftlog.backends.sqlite3.proof import run_proved
 from raftlog.backends.sqlite3.statement_pragmas import pragmas_set
 from raftlog.state_machine.sqlite.config import switch_triggers
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.sqlite.virtual_tables import Copies, Copy
 from raftlog.state_machine.transactions.certify import (
     ApplyStatus,
@@ -74,14 +74,16 @@ def counter_of(cursor: sqlite3.Cursor, table: str) -> int:
     return found[0][0] if found and isinstance(found[0][0], int) else 0
 
 
-def first_free_key(cursor: sqlite3.Cursor, table_schema: Table) -> int:
+def first_free_key(cursor: sqlite3.Cursor, table_schema: SQLiteTable) -> int:
     """Return the key that SQLite would give to the next row of an AUTOINCREMENT table."""
     sql = f"SELECT max({quoted(table_schema.autoincrement)}) FROM main.{quoted(table_schema.name)}"
     [(highest,)] = cursor.execute(sql).fetchall()
     return max(counter_of(cursor, table_schema.name), highest or 0) + 1
 
 
-def sums(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> Iterator[tuple[Any, list[int], list[Any]]]:
+def sums(
+    cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition
+) -> Iterator[tuple[Any, list[int], list[Any]]]:
     """Yield the old image, the changed columns and their new values for each row of an addition. Raises Refused."""
     sql = f"{table_schema.select()} {step.where and 'WHERE'} {step.where} LIMIT {step.count + 1}"
     if step.count > 1:  # the order must not depend on the query plan
@@ -172,7 +174,7 @@ class SqliteEntry(TransactionEntry):
             for old, changed, values in sums(self.cursor, table_schema, step):
                 self._update(table_schema, changed, [(old, values)])
 
-    def _update(self, table_schema: Table, changed: list[int], rows: Iterable[tuple[Any, list[Any]]]) -> None:
+    def _update(self, table_schema: SQLiteTable, changed: list[int], rows: Iterable[tuple[Any, list[Any]]]) -> None:
         """Each row is its old image and the values of the `changed` columns."""
         name = table_schema.name
         sql = table_schema.update_by_key(changed) if changed else ""
@@ -219,7 +221,7 @@ class SqliteEntry(TransactionEntry):
         self.values.add(table_schema, images)
         self._fold(name, difference)
 
-    def _old_image(self, table_schema: Table, key: list[Any], before: bytes) -> tuple[Any, ...]:
+    def _old_image(self, table_schema: SQLiteTable, key: list[Any], before: bytes) -> tuple[Any, ...]:
         found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
         if len(found) != 1:
             row = (table_schema.name, tuple(key)) if before else None
@@ -238,7 +240,7 @@ class SqliteEntry(TransactionEntry):
         self.schema.forget()
         self.references.forget()
 
-    def run_proved(self, table_schema: Table, step: Replay) -> tuple[int, int]:
+    def run_proved(self, table_schema: SQLiteTable, step: Replay) -> tuple[int, int]:
         with pragmas_set(self.cursor, step.settings):
             return run_proved(self.cursor, self.schema, step)[:2]
 

@@ -21,7 +21,7 @@ from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.entry import has_row
 from raftlog.backends.sqlite3.rolled_back import has_large_values
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.state_machine.sqlite.schema import Table, affinity
+from raftlog.state_machine.sqlite.schema import SQLiteTable, affinity
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
 from raftlog.state_machine.transactions.write_set import (
@@ -113,7 +113,7 @@ def propose_directly(transaction: Transaction, base: int, table: tuple[str, byte
 class KnownTable(NamedTuple):
     """A table in which SQLite stores new rows exactly as given."""
 
-    table_schema: Table
+    table_schema: SQLiteTable
     affinities: list[str]
     # The columns of each unique index, other than the primary key.
     unique: list[tuple[str, ...]]

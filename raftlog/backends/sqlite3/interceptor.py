@@ -19,7 +19,7 @@ from raftlog.backends.sqlite3.fast_insert import FastInsert
 from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.writer import Writer
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
@@ -47,28 +47,28 @@ class StatementInterceptor:
         with transaction.lock:
             transaction.row_locks.before(info, parameters)
             # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
-            needs_no_lock = kind is Kind.OTHER and transaction.state is State.IDLE
-            if kind is not Kind.COMMIT and kind is not Kind.ROLLBACK and not needs_no_lock:
+            needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
+            if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
                 transaction.before_statement(sql)
-            if kind is Kind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
+            if kind is StatementKind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
                 cursor.inserted(keys)
                 return
-            if kind is Kind.OTHER:  # perhaps a PRAGMA
+            if kind is StatementKind.OTHER:  # perhaps a PRAGMA
                 sql = self._before_pragma(sql, info)
-            if kind is Kind.MAINTENANCE:
+            if kind is StatementKind.MAINTENANCE:
                 upkeep.run(transaction, self._alias, cursor, sql, parameters)
-            elif self.replays_next or kind is Kind.SCHEMA:
+            elif self.replays_next or kind is StatementKind.SCHEMA:
                 self._schema(cursor, sql, parameters, info)
-            elif kind is Kind.READ or kind is Kind.OTHER:
+            elif kind is StatementKind.READ or kind is StatementKind.OTHER:
                 self._read(cursor, sql, parameters, info)
-            elif kind is Kind.WRITE:
+            elif kind is StatementKind.WRITE:
                 self._writer.write(cursor, sql, [parameters], info, is_many=False)
-            elif kind is Kind.EXPLAIN:
+            elif kind is StatementKind.EXPLAIN:
                 transaction.raise_if_dead()
                 with transaction.internal():
                     cursor.run(sql, parameters)
                     cursor.read_ahead()
-            elif kind in (Kind.BEGIN, Kind.COMMIT, Kind.ROLLBACK):
+            elif kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK):
                 self._begin_or_end(info)
             else:
                 transaction.savepoint(kind, savepoint_name(sql))
@@ -96,7 +96,7 @@ class StatementInterceptor:
             if rows:
                 transaction.row_locks.before(info, rows[0])
             transaction.before_statement(sql)
-            if info.kind is Kind.WRITE:
+            if info.kind is StatementKind.WRITE:
                 self._writer.write(cursor, sql, rows, info, is_many=True)
             else:
                 transaction.authorizer.preparing = info
@@ -131,11 +131,11 @@ class StatementInterceptor:
         if authorizer.refusal and self._learn_virtual_tables():
             # Opening a virtual table also prepares writes, and the authorizer did not know about this table yet.
             failure = self._failure_of(cursor, sql, parameters)
-        if authorizer.refusal and info.kind is Kind.READ:
+        if authorizer.refusal and info.kind is StatementKind.READ:
             self._schema(cursor, sql, parameters, info)
         elif failure is not None:
             self._writer.fail(failure, info)
-        if transaction.state is not State.IDLE and info.kind is Kind.READ:
+        if transaction.state is not State.IDLE and info.kind is StatementKind.READ:
             transaction.read_set.add(info, parameters)
         elif transaction.state is not State.IDLE:
             transaction.after_pragma()
@@ -183,11 +183,11 @@ class StatementInterceptor:
 
     def _begin_or_end(self, info: StatementInfo) -> None:
         transaction, kind = self.transaction, info.kind
-        if kind is not Kind.BEGIN:
+        if kind is not StatementKind.BEGIN:
             if transaction.state is State.IDLE:
                 raise sqlite3.OperationalError(f"cannot {kind.value} - no transaction is active")
             transaction.check_end()
-            (transaction.commit if kind is Kind.COMMIT else transaction.rollback)()
+            (transaction.commit if kind is StatementKind.COMMIT else transaction.rollback)()
         elif transaction.state is not State.IDLE:
             raise sqlite3.OperationalError("cannot start a transaction within a transaction")
         elif transaction.applies:

@@ -22,7 +22,7 @@ from raftlog.client import effects
 from raftlog.client.exceptions import TransactionConflict, retry_error
 from raftlog.client.write_lock import lost
 from raftlog.runtime import clock
-from raftlog.state_machine.sqlite.schema import Table
+from raftlog.state_machine.sqlite.schema import SQLiteTable
 from raftlog.state_machine.transactions.certify import Refused
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class Paused(NamedTuple):
     """The changes of a transaction that was rolled back, and the schema_version under which they were made."""
 
     changes: Changes
-    table_schemas: dict[int, Table]
+    table_schemas: dict[int, SQLiteTable]
     schema_version: int
 
 

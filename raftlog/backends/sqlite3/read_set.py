@@ -14,8 +14,8 @@ from raftlog.backends.lookups import MAX_FOLLOWED, Found, KeyFinder
 from raftlog.backends.sqlite3.capture import changed_rows, table_schema_of
 from raftlog.backends.sqlite3.rolled_back import Reads
 from raftlog.backends.sqlite3.statements import EVERYTHING, StatementInfo
-from raftlog.backends.statements import Kind
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.backends.statements import StatementKind
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 from raftlog.state_machine.transactions.write_set import Captured
 
@@ -30,7 +30,7 @@ class _KeyFinder(KeyFinder):
         self._schema = schema
         self._cursor = cursor
 
-    def table(self, name: str) -> Table | None:
+    def table(self, name: str) -> SQLiteTable | None:
         return table_schema_of(self._schema, name) if is_replicated(name) else None
 
     def is_exact(self, value: Any, kind: type) -> bool:
@@ -39,7 +39,7 @@ class _KeyFinder(KeyFinder):
     def stored(self, value: Any) -> Any:
         return value
 
-    def select(self, table_schema: Table, column: str, where: str, parameters: list[Any]) -> list[Any]:
+    def select(self, table_schema: SQLiteTable, column: str, where: str, parameters: list[Any]) -> list[Any]:
         # The plus sign hides the declared type from the converters of the sqlite3 module.
         sql = f"SELECT +{quoted(column)} FROM main.{quoted(table_schema.name)} WHERE {where} LIMIT {MAX_FOLLOWED + 1}"
         return [value for (value,) in self._cursor.execute(sql, parameters)]
@@ -76,7 +76,7 @@ class ReadSet:
         for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
             self._runs += [(*run, True, False) for run in self._deferred.pop(table)]
         parameters = tuple(parameters) if type(parameters) is list else parameters  # the caller may reuse it
-        self._runs.append((info, parameters, self.locks or info.kind is Kind.WRITE, self.locks))
+        self._runs.append((info, parameters, self.locks or info.kind is StatementKind.WRITE, self.locks))
         self._has_joins |= info.joins
         if len(self._runs) >= _KEPT:
             with self._internal:
@@ -125,7 +125,7 @@ class ReadSet:
         if found is None:
             return Found(info.tables_read() | implied, {}, set())
         # A writing statement's other reads are for foreign keys, which every host checks.
-        others = (info.writes if info.kind is Kind.WRITE else info.reads) - found.named
+        others = (info.writes if info.kind is StatementKind.WRITE else info.reads) - found.named
         found.tables.update(others, implied, info.trigger_reads)
         return found
 
@@ -152,7 +152,7 @@ class ReadSet:
         for reads in (self._reads, self._targets):
             reads.tables |= tables
 
-    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, Table]) -> None:
+    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]) -> None:
         """Record the reads implied by changes that are being rolled back to a savepoint.
 
         The transaction has learned that a key or unique value was free, and that foreign keys allowed the changes.

@@ -15,7 +15,7 @@ from raftlog.backends.reading import BaseSnapshot
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.backends.sqlite3.virtual_contents import answers, is_whole, keeps_content
 from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.sqlite_connection import connect
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import NO_VERSIONS, TableVersions
@@ -96,11 +96,11 @@ class Snapshot(BaseSnapshot):
         finally:
             self._connection.set_progress_handler(None, 0)
 
-    def _computed(self, table_schema: Table) -> dict[str, str]:
+    def _computed(self, table_schema: SQLiteTable) -> dict[str, str]:
         return computed_by_sqlite(self._connection, table_schema.name)
 
     def _images(
-        self, table_schema: Table, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: SQLiteTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> list[Any]:
         key = ", ".join(quoted(table_schema.columns[position]) for position in table_schema.key)
         conditions = [f"({key}) {operator} ({', '.join('?' * len(bound))})" for operator, bound in bounds]
@@ -109,6 +109,6 @@ class Snapshot(BaseSnapshot):
         sql = f"SELECT {selected} FROM main.{quoted(table_schema.name)} {where} ORDER BY {key} LIMIT {limit}"
         return self._connection.execute(sql, [value for _, bound in bounds for value in bound]).fetchall()
 
-    def _image(self, table_schema: Table, key: list[Any]) -> list[Any] | None:
+    def _image(self, table_schema: SQLiteTable, key: list[Any]) -> list[Any] | None:
         found = self._connection.execute(table_schema.select_by_key(), key).fetchall()
         return list(found[0]) if found else None

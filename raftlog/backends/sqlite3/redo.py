@@ -11,7 +11,7 @@ from raftlog.backends.sqlite3.changes import Changes
 from raftlog.backends.sqlite3.entry import constraints_as_conflicts, sums
 from raftlog.client.exceptions import UniqueConflict
 from raftlog.state_machine.sqlite.config import switch_triggers
-from raftlog.state_machine.sqlite.schema import Schema, Table
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.sqlite.virtual_tables import Copies
 from raftlog.state_machine.transactions.step_builder import columns_to_set
 from raftlog.state_machine.transactions.table_schema import quoted
@@ -21,7 +21,7 @@ from raftlog.state_machine.transactions.write_set import Addition, Captured, Seq
 def redo(
     cursor: sqlite3.Cursor,
     changes: Changes,
-    table_schemas: Mapping[int, Table],
+    table_schemas: Mapping[int, SQLiteTable],
     savepoints: Sequence[tuple[str, int]],
     schema: Schema,
 ) -> None:
@@ -55,13 +55,13 @@ def redo(
             switch_triggers(cursor.connection, on=True)
 
 
-def _add(cursor: sqlite3.Cursor, table_schema: Table, step: Addition) -> None:
+def _add(cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition) -> None:
     with constraints_as_conflicts(step):
         for old, changed, values in sums(cursor, table_schema, step):
             cursor.execute(table_schema.update_by_key(changed), [*values, *table_schema.key_of(old)])
 
 
-def _statements(change: Captured, table_schemas: Mapping[int, Table]) -> Iterator[tuple[str, Sequence[Any]]]:
+def _statements(change: Captured, table_schemas: Mapping[int, SQLiteTable]) -> Iterator[tuple[str, Sequence[Any]]]:
     if isinstance(change, SequenceSet):
         yield "DELETE FROM main.sqlite_sequence WHERE name = ?", (change.table,)
         if change.value is not None:

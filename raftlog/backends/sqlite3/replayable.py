@@ -19,8 +19,8 @@ from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, p
 from raftlog.backends.sqlite3.capture import table_schema_of
 from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.virtual_tables import as_stored
-from raftlog.state_machine.sqlite.schema import Schema, Table
-from raftlog.state_machine.tokens import Kind, Words, sqlite_tokens
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
+from raftlog.state_machine.tokens import TokenKind, Words, sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 from raftlog.state_machine.transactions.write_set import Replay
 
@@ -84,7 +84,7 @@ def _clock_calls(words: Words) -> Iterator[range]:
         elif (
             words[at] == "STRFTIME"
             and [words.text(at + n) for n in (3, 4, 5)] == [",", "now", ")"]
-            and words.tokens[at + 2].kind == words.tokens[at + 4].kind == Kind.STRING
+            and words.tokens[at + 2].kind == words.tokens[at + 4].kind == TokenKind.STRING
         ):
             yield range(at, at + 6)
 
@@ -132,11 +132,11 @@ def _portable_functions() -> frozenset[tuple[Any, ...]]:
     return frozenset(row for row in found if row[5] & _DETERMINISTIC and row[0] not in _DATES)
 
 
-def _is_rowid(table_schema: Table) -> bool:
+def _is_rowid(table_schema: SQLiteTable) -> bool:
     return bool(table_schema.autoincrement or table_schema.rowid_key)
 
 
-def _source_of(words: Words, schema: Schema) -> Table | None:
+def _source_of(words: Words, schema: Schema) -> SQLiteTable | None:
     """Return the table of an INSERT … SELECT that has just one, without an alias."""
     at = next((position for position in words.at_top() if words[position] == "FROM"), None)
     if at is None or (at + 2 < len(words) and words[at + 2] not in ("WHERE", "ORDER", ";")):
@@ -144,7 +144,7 @@ def _source_of(words: Words, schema: Schema) -> Table | None:
     return table_schema_of(schema, name_at(words, at + 1))
 
 
-def _may_generate_keys(words: Words, target: Table, schema: Schema) -> bool:
+def _may_generate_keys(words: Words, target: SQLiteTable, schema: Schema) -> bool:
     """Return whether SQLite may number the new rows, in the order in which it happens to select them."""
     if not _is_rowid(target):
         return False

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from raftlog.backends.locking import release_lock
 from raftlog.backends.sqlite3.statements import StatementInfo
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.contention import ANY_TABLE, Contention, is_contested
@@ -39,15 +39,19 @@ class RowLocks:
     def before(self, info: StatementInfo, parameters: Any) -> None:
         """Called before each statement. It may pause the transaction, or raise a conflict."""
         transaction, work = self._transaction, effects.current()
-        if work is None or transaction.state in (State.IDLE, State.DEAD) or info.kind not in (Kind.READ, Kind.WRITE):
+        if (
+            work is None
+            or transaction.state in (State.IDLE, State.DEAD)
+            or info.kind not in (StatementKind.READ, StatementKind.WRITE)
+        ):
             return
         self._written.add(info.target)
         if self._was_asked or not (work.contention.rows or is_contested(ANY_TABLE)) or not work.can_retry:
             return
-        writes = info.kind is Kind.WRITE or transaction.read_set.locks
+        writes = info.kind is StatementKind.WRITE or transaction.read_set.locks
         self._add_contested(work.contention, info, parameters, writes=writes)
         # A first write moves to the latest state by itself, and so does a paused transaction when it resumes.
-        if self.take(work.contention) and transaction.state is State.OPEN and info.kind is Kind.READ:
+        if self.take(work.contention) and transaction.state is State.OPEN and info.kind is StatementKind.READ:
             transaction.read_ahead()
             transaction.renew_snapshot("BEGIN")
 

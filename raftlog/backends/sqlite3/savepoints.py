@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.state_machine.transactions.table_schema import quoted
 
 
@@ -16,19 +16,19 @@ class Savepoints:
         self._execute = execute
         self.open: list[tuple[str, int]] = []  # each name, with the number of changes captured before it
 
-    def check(self, kind: Kind, name: str) -> None:
+    def check(self, kind: StatementKind, name: str) -> None:
         """Raise SQLite's own error if a RELEASE or ROLLBACK TO names an unknown savepoint."""
-        if kind is not Kind.SAVEPOINT and name not in dict(self.open):
+        if kind is not StatementKind.SAVEPOINT and name not in dict(self.open):
             raise sqlite3.OperationalError(f"no such savepoint: {name}")
 
-    def record(self, kind: Kind, name: str, change_count: int) -> int:
+    def record(self, kind: StatementKind, name: str, change_count: int) -> int:
         """Record a SAVEPOINT, RELEASE or ROLLBACK TO. Returns the number of changes before that savepoint."""
-        if kind is Kind.SAVEPOINT:
+        if kind is StatementKind.SAVEPOINT:
             self.open.append((name, change_count))
             return change_count
         position = max(position for position, (known, _) in enumerate(self.open) if known == name)
         _, change_count = self.open[position]
-        del self.open[position if kind is Kind.RELEASE else position + 1 :]
+        del self.open[position if kind is StatementKind.RELEASE else position + 1 :]
         return change_count
 
     def recreate(self) -> None:

@@ -14,17 +14,17 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.backends.large_statements import may_be_large
-from raftlog.backends.statements import KINDS, Kind
+from raftlog.backends.statements import KINDS, StatementKind
 from raftlog.state_machine.tokens import Words, sqlite_tokens, without_comments
 
 _KINDS: Final = KINDS | {
-    "SELECT": Kind.READ,
-    "VALUES": Kind.READ,
-    "REPLACE": Kind.WRITE,
-    "REINDEX": Kind.SCHEMA,
-    "EXPLAIN": Kind.EXPLAIN,
-    "ANALYZE": Kind.MAINTENANCE,
-    "VACUUM": Kind.MAINTENANCE,
+    "SELECT": StatementKind.READ,
+    "VALUES": StatementKind.READ,
+    "REPLACE": StatementKind.WRITE,
+    "REINDEX": StatementKind.SCHEMA,
+    "EXPLAIN": StatementKind.EXPLAIN,
+    "ANALYZE": StatementKind.MAINTENANCE,
+    "VACUUM": StatementKind.MAINTENANCE,
 }
 _OPTIMIZE: Final = r"(?i)\s*PRAGMA\W+(?:main\W+)?optimize\b"
 EVERYTHING: Final = "*"
@@ -35,7 +35,7 @@ class StatementInfo:
     """Facts about one SQL text. The authorizer and virtual_tables.py add to the sets under the connection's lock."""
 
     sql: str
-    kind: Kind
+    kind: StatementKind
     has_select: bool  # it names a second table: see _has_second_table()
     adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
     reads: set[str] = field(default_factory=set)
@@ -64,7 +64,7 @@ class StatementInfo:
         """Return the tables that this statement reads when it runs."""
         if not self.prepared:
             return {EVERYTHING}
-        if self.kind is not Kind.WRITE:
+        if self.kind is not StatementKind.WRITE:
             return self.reads | self.trigger_reads
         if self.has_select:  # an INSERT … SELECT that inserts nothing has still seen that its table exists
             return self.reads | self.writes | self.trigger_reads
@@ -80,13 +80,13 @@ def describe(sql: str) -> StatementInfo:
     words = Words(tokens)
     verb = words.main_keyword()
     word = words[verb]
-    kind = _KINDS.get(word, Kind.OTHER)
+    kind = _KINDS.get(word, StatementKind.OTHER)
     if word == "PRAGMA" and re.match(_OPTIMIZE, without_comments(sql, tokens)):
-        kind = Kind.MAINTENANCE
-    if kind is Kind.ROLLBACK and words.has(("TO",)):
-        kind = Kind.ROLLBACK_TO
+        kind = StatementKind.MAINTENANCE
+    if kind is StatementKind.ROLLBACK and words.has(("TO",)):
+        kind = StatementKind.ROLLBACK_TO
     clause = words[verb + 2] if words[verb + 1] == "OR" else ""
-    if kind is Kind.WRITE and clause in ("FAIL", "ROLLBACK"):
+    if kind is StatementKind.WRITE and clause in ("FAIL", "ROLLBACK"):
         raise ValueError(
             f"OR {clause} can keep part of a failed statement or end the transaction; "
             "use OR ABORT, OR IGNORE or OR REPLACE"
@@ -98,13 +98,13 @@ def describe(sql: str) -> StatementInfo:
         kind,
         has_select=has_second_table,
         replaces="REPLACE" in (word, clause),
-        target=words.write_target() if kind is Kind.WRITE else "",
-        locks_at_once=kind is Kind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
+        target=words.write_target() if kind is StatementKind.WRITE else "",
+        locks_at_once=kind is StatementKind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
         columns=words.insert_target()[1] if word == "INSERT" else frozenset(),
         has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
         may_be_large=may_be_large(words),
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
-        joins=kind is Kind.READ and (has_second_table or words.has(("JOIN",))),
+        joins=kind is StatementKind.READ and (has_second_table or words.has(("JOIN",))),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
         sets_temp_store=word == "PRAGMA" and bool(re.search(r"(?is)temp_store.*[=(]", without_comments(sql, tokens))),
     )

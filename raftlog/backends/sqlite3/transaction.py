@@ -35,7 +35,7 @@ from raftlog.backends.sqlite3.rolled_back import RolledBackTransaction
 from raftlog.backends.sqlite3.row_locks import RowLocks
 from raftlog.backends.sqlite3.savepoints import Savepoints
 from raftlog.backends.sqlite3.write_lock import WriteLock
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.contention import ROW_ATTEMPTS
@@ -362,7 +362,7 @@ class Transaction(RolledBackTransaction):
 
     # Savepoints
 
-    def savepoint(self, kind: Kind, name: str) -> None:
+    def savepoint(self, kind: StatementKind, name: str) -> None:
         """Run SAVEPOINT, RELEASE or ROLLBACK TO. SQLite is only told once it has a transaction of its own."""
         self.raise_if_dead()
         self.savepoints.check(kind, name)
@@ -373,7 +373,7 @@ class Transaction(RolledBackTransaction):
         else:
             self.execute_internally(f"{kind.value.upper()} {quoted(name)}")
         change_count = self.savepoints.record(kind, name, len(self.capture.sink.changes))
-        if kind is Kind.ROLLBACK_TO and self.state is State.WRITING:
+        if kind is StatementKind.ROLLBACK_TO and self.state is State.WRITING:
             self._rollback_to(change_count)
 
     def _rollback_to(self, change_count: int) -> None:

@@ -45,7 +45,7 @@ _optimizes_from = -inf  # monotonic seconds; any thread may set it
 
 
 def run(transaction: Transaction, alias: str, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
-    """Run a statement of Kind.MAINTENANCE."""
+    """Run a statement of StatementKind.MAINTENANCE."""
     tokens = sqlite_tokens(sql)
     words, is_alone = Words(tokens), transaction.state is State.IDLE
     transaction.raise_if_dead()

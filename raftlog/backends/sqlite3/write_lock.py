@@ -54,7 +54,7 @@ class WriteLock:
         # Three lock files. A writer holds `_queue` until it releases the write lock, while other writers wait for it.
         # The state machine holds `_first` while it waits for the write lock, so that no writer can overtake it.
         self._write_lock, self._queue, self._first = (
-            _Lock(f"{database}-write-lock{suffix}", database) for suffix in ("", "-queue", "-first")
+            _FileLock(f"{database}-write-lock{suffix}", database) for suffix in ("", "-queue", "-first")
         )
         if in_memory:
             self._lock = _memory_locks.setdefault(database, threading.Lock())
@@ -176,7 +176,7 @@ class WriteLock:
         self.close()
 
 
-class _Lock:
+class _FileLock:
     """A file lock that belongs to one connection. Only users who can write to the database can take it."""
 
     def __init__(self, path: str, database: str) -> None:

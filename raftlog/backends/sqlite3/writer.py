@@ -26,7 +26,7 @@ from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.virtual_tables import virtual_write
-from raftlog.backends.statements import Kind
+from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
@@ -200,7 +200,7 @@ class Writer:
         transaction = self._transaction
         authorizer = transaction.authorizer
         if transaction.applies:  # released with the command's savepoint, or with the transaction
-            transaction.savepoint(Kind.SAVEPOINT, "raftlog_statement")
+            transaction.savepoint(StatementKind.SAVEPOINT, "raftlog_statement")
         with transaction.internal():
             settings = read_pragmas(transaction.cursor)
             transaction.capture.drop()
@@ -220,7 +220,7 @@ class Writer:
         if info.makes_trigger and (refused := transaction.capture.schema.virtual_tables.refused):
             reason = f"{min(refused.values())}, so it cannot be replicated. {FILL_OTHERWISE}"
             if transaction.applies:  # the transaction holds other entries, too
-                transaction.savepoint(Kind.ROLLBACK_TO, "raftlog_statement")
+                transaction.savepoint(StatementKind.ROLLBACK_TO, "raftlog_statement")
             else:
                 transaction.die(NotReplicable(reason))
             raise NotReplicable(reason)

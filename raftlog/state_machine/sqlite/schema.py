@@ -40,7 +40,7 @@ FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the tabl
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Table(TableSchema):
+class SQLiteTable(TableSchema):
     """A TableSchema with SQLite's statements for its rows."""
 
     # An INTEGER PRIMARY KEY without AUTOINCREMENT, in lower case, or "". SQLite continues from its highest value.
@@ -122,7 +122,7 @@ class Schema:
         self._cursor.row_factory = None
         # The version at which everything below was read, or -1 if unknown.
         self.version = -1
-        self._table_schemas: dict[str, Table] = {}
+        self._table_schemas: dict[str, SQLiteTable] = {}
         # Lowercase parent name -> the foreign keys that refer to it, or None if not read yet.
         self._referring: dict[str, list[ForeignKey]] | None = None
         # Table -> has_plain_references().
@@ -165,7 +165,7 @@ class Schema:
         self._has_triggers = self._stored = None
         self._virtual_tables = self._triggered = None
 
-    def table(self, name: str) -> Table:
+    def table(self, name: str) -> SQLiteTable:
         """Return a table's schema. Raises UnsupportedTable, or KeyError if the table does not exist."""
         table_schema = self._table_schemas.get(name)
         if table_schema is None:
@@ -200,7 +200,7 @@ class Schema:
     def is_view(self, name: str) -> bool:
         return bool(self._rows("SELECT 1 FROM main.sqlite_master WHERE type = 'view' AND name = ?", name))
 
-    def supported_tables(self) -> list[Table]:
+    def supported_tables(self) -> list[SQLiteTable]:
         """Return the tables that can be replicated, sorted by name."""
         found = []
         for name in self.table_names():
@@ -241,7 +241,7 @@ class Schema:
     def _rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         return self._cursor.execute(sql, parameters).fetchall()
 
-    def _load(self, name: str) -> Table:
+    def _load(self, name: str) -> SQLiteTable:
         sql = self.definition(name)
         if not sql:
             raise KeyError(name)
@@ -264,7 +264,7 @@ class Schema:
         is_rowid = not (autoincrement or hidden_key or self._has_index_of_key(name))
         foreign_keys = self.foreign_keys(name)
         described = [name, list(columns), [row[2] for row in stored], list(key)]
-        return Table(
+        return SQLiteTable(
             name=name,
             columns=columns,
             key=key,

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from raftlog.state_machine.tokens import Kind, Token, Words, sqlite_tokens
+from raftlog.state_machine.tokens import Token, TokenKind, Words, sqlite_tokens
 
 COPY_PREFIX: Final = "raftlog_f_"  # for the names of trigger copies
 # The name, table and SQL of each trigger, in the order in which SQLite fires them. A trigger's own `tbl_name` is
@@ -159,7 +159,7 @@ def _with_views(tokens: Sequence[Token], views: Mapping[str, list[Token]]) -> li
 def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameters: Iterable[Any] = ()) -> str:
     """Return the keyword or function that would give a statement a different value on each host, or ""."""
     tokens = _with_views(tokens, views)
-    values = [*parameters, *(token.text for token in tokens if token.kind in (Kind.STRING, Kind.NAME))]
+    values = [*parameters, *(token.text for token in tokens if token.kind in (TokenKind.STRING, TokenKind.NAME))]
     texts = (value.decode("latin-1") if isinstance(value, bytes) else value for value in values)
     says_now = any(isinstance(text, str) and text.lower() in _HOST_DEPENDENT for text in texts)
     words = Words(tokens)

@@ -14,7 +14,7 @@ from raftlog.state_machine.transactions.table_schema import quoted
 MAX_SHOWN = 20  # maximum number of differences in a message
 
 
-class Table(NamedTuple):
+class TableContents(NamedTuple):
     """Rows by primary key, and the names of their columns. Without a primary key, the whole row is the key."""
 
     columns: tuple[str, ...]
@@ -39,18 +39,20 @@ class Difference(NamedTuple):
         return f"{self.table}, key {key}, column {self.column}: {self.left!r} {left}, {self.right!r} {right}"
 
 
-def read_contents(path: Path | str) -> dict[str, Table]:
+def read_contents(path: Path | str) -> dict[str, TableContents]:
     """All tables except those of SQLite and raftlog. Raises sqlite3.Error."""
     with closing(sqlite3.connect(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
         connection.execute("BEGIN")
         schema = Schema(connection)
         found = {name: _read(connection, name) for name in schema.table_names()}
         for name in schema.virtual_tables.modules:
-            found[name] = Table((), {row: row for row in answers(connection.execute, schema.virtual_tables, name)})
+            found[name] = TableContents(
+                (), {row: row for row in answers(connection.execute, schema.virtual_tables, name)}
+            )
         return found
 
 
-def _read(connection: sqlite3.Connection, name: str) -> Table:
+def _read(connection: sqlite3.Connection, name: str) -> TableContents:
     described = connection.execute(f"PRAGMA table_xinfo({quoted(name)})").fetchall()
     shown = [row for row in described if row[6] == 0]  # neither generated nor hidden
     columns = tuple(row[1] for row in shown)
@@ -58,16 +60,16 @@ def _read(connection: sqlite3.Connection, name: str) -> Table:
     positions = [columns.index(column) for column in key or columns]
     selected = ", ".join(map(quoted, columns))
     rows = connection.execute(f"SELECT {selected} FROM main.{quoted(name)}")
-    return Table(columns, {tuple(row[position] for position in positions): row for row in rows})
+    return TableContents(columns, {tuple(row[position] for position in positions): row for row in rows})
 
 
-def differences(left: dict[str, Table], right: dict[str, Table]) -> list[Difference]:
+def differences(left: dict[str, TableContents], right: dict[str, TableContents]) -> list[Difference]:
     """All differences, in order of table and key.
 
     If each side has a row that the other lacks, the two are shown as one row whose key differs.
     """
     found: list[Difference] = []
-    empty = Table((), {})
+    empty = TableContents((), {})
     for name in sorted(left.keys() | right.keys()):
         one, other = left.get(name, empty), right.get(name, empty)
         both = sorted(one.rows.keys() & other.rows.keys(), key=repr)

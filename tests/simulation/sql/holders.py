@@ -32,11 +32,11 @@ from raftlog.consensus.raft import Raft
 from raftlog.coordinator.coordinator import Coordinator
 from raftlog.coordinator.messages import (
     Callbacks,
-    Claim,
     ClaimAnswer,
     ClaimStatus,
     CoordinatorRequest,
     CoordinatorResponse,
+    WriteLockClaim,
 )
 from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
 from tests.simulation.mutation import patched
@@ -56,7 +56,7 @@ WRITES: Final = (COMMAND, TRANSACTION, SCHEMA)
 class _Hold:
     """One claim, from its first arrival at the node."""
 
-    claim: Claim
+    claim: WriteLockClaim
     process: Process
     node: SimulatedNode
     since: float  # virtual time
@@ -164,7 +164,7 @@ class Holders:
 
     # From the processes' connections
 
-    def claimed(self, process: Process, claim: Claim) -> None:
+    def claimed(self, process: Process, claim: WriteLockClaim) -> None:
         if claim.key not in self._holds:
             node, attempt = process.client.node, process.client.attempt
             is_first = not attempt.entries and attempt.drew_at == inf
@@ -178,7 +178,7 @@ class Holders:
         if (hold := self._holds.get(key)) is not None:
             hold.is_over = True
 
-    def answered(self, claim: Claim, answer: ClaimAnswer, *, was_lost: bool) -> None:
+    def answered(self, claim: WriteLockClaim, answer: ClaimAnswer, *, was_lost: bool) -> None:
         """Check a node's answer. `was_lost`: its process knew of a refused renewal when it asked."""
         self._look()
         hold, is_held = self._holds[claim.key], answer.status is ClaimStatus.HELD

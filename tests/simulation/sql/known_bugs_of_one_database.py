@@ -9,7 +9,7 @@ from raftlog.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.coordinator import claims, lock_table, reads
 from raftlog.coordinator.coordinator import Coordinator
 from raftlog.coordinator.keys import Sequences
-from raftlog.coordinator.messages import Claim
+from raftlog.coordinator.messages import WriteLockClaim
 from tests.simulation.mutation import Patch, mutation, patched
 from tests.simulation.workload import configure_django
 
@@ -70,7 +70,7 @@ def _sequence_counts_down() -> list[Patch]:
 
 @mutation("lapsed-lock-resumed", "a lock that has lapsed is resumed after others have written", workload="sql")
 def _lapsed_lock_resumed() -> list[Patch]:
-    def report(self: Any, node_id: str, listed: list[Claim], is_intact: Any, now: float) -> None:
+    def report(self: Any, node_id: str, listed: list[WriteLockClaim], is_intact: Any, now: float) -> None:
         if self.holder is None:
             self._last_key = b""
         original(self, node_id, listed, lambda claim: True, now)
@@ -105,7 +105,7 @@ def _lock_ends_silently() -> list[Patch]:
 
 @mutation("renewal-forgotten", "a second renewal replaces one that still waits for its answer", workload="sql")
 def _renewal_forgotten() -> list[Patch]:
-    def claim(self: Any, claim: Claim, *arguments: Any) -> Any:
+    def claim(self: Any, claim: WriteLockClaim, *arguments: Any) -> Any:
         if claim.key in self.open:
             self.open[claim.key].waiting.clear()
         return original(self, claim, *arguments)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.session import NO_ANSWER
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import Claim, ClaimAnswer, ClaimStatus, Draw, DrawnKeys
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.consensus_state import ConsensusState
@@ -96,7 +96,7 @@ class NodeConnection:
         keys: DrawnKeys | None = self._ask(lambda state, *rest: state.draw_keys(draw, *rest), timeout, waits=True)
         return keys
 
-    def claim_write_lock(self, claim: Claim) -> ClaimAnswer:
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         if claim.rows:
             self._claimed_rows = claim.key
         elif not claim.granted_at:

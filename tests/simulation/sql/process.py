@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from raftlog.client import contention, propose, read_rounds, session
-from raftlog.client.answer import Answer
+from raftlog.client.answer import PendingAnswer
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.runtime import clock
 from tests.simulation.mutation import patched
@@ -157,14 +157,14 @@ def in_virtual_time() -> Iterator[None]:
     def monotonic() -> float:
         return Process.running.client.node.local_now() if Process.running else real_time()
 
-    def wait(answer: Answer[Any], timeout: float) -> Any:
+    def wait(answer: PendingAnswer[Any], timeout: float) -> Any:
         current().wait_until(lambda: answer.result is not None, timeout)
         return answer.result
 
     patches: list[tuple[object, str, object]] = [
         (clock, "monotonic", monotonic),
         (clock, "sleep", lambda seconds: current().sleep(seconds)),
-        (Answer, "wait", wait),
+        (PendingAnswer, "wait", wait),
         (read_rounds, "_rounds_of", lambda connection: current().rounds),
         (session, "uuid", SimpleNamespace(uuid4=lambda: uuid.UUID(bytes=current().rng.randbytes(16)))),
         (session, "this_program", lambda: PROGRAM),
