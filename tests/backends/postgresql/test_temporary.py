@@ -17,7 +17,8 @@ SELECT relname, relkind,
     ARRAY(SELECT pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = c.oid ORDER BY 1),
     CASE WHEN relkind IN ('r', 'S') THEN query_to_xml(CASE relkind WHEN 'S' THEN 'SELECT last_value, is_called FROM '
         ELSE 'SELECT t::text FROM ' END || oid::regclass || ' t ORDER BY 1', true, true, '')::text END
-FROM pg_class c WHERE relnamespace = pg_my_temp_schema() OR relname IN ('plain', 'worded', 'parent') ORDER BY 1"""
+FROM pg_class c WHERE relnamespace = pg_my_temp_schema() OR relname IN ('plain', 'worded', 'parent')
+ORDER BY relname, relpersistence"""
 
 # Each is a list of transactions.
 SCRIPTS = {
