@@ -15,6 +15,7 @@ from websockets.sync.client import connect
 from tests import services
 from tests.browser.pages import Tab, running_site
 from tests.processes.shelf.holder import Application
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("browser")
 
@@ -67,6 +68,19 @@ def test_the_holder_of_the_write_lock_and_its_waiters_come_and_go_without_reload
         assert waiter.name in waiting
         tab.page.screenshot(path=str(tmp_path / "write-lock.png"))
     tab.page.wait_for_function("() => !document.querySelector('.rl-sentence').textContent.includes('write lock')")
+    tab.page.context.close()
+
+
+def test_the_activity_page_names_the_holder_that_a_process_waits_for(browser, all_up, tmp_path):
+    tab = open_tab(browser, all_up["c"])
+    with Application(all_up["a"]) as holder, Application(all_up["b"]) as waiter:
+        assert holder.run("BEGIN IMMEDIATE") == []
+        waiter.begin(timeout=120)
+        waiting = "[aria-label='Waiting']"
+        wait_until(lambda: tab.open("activity") and tab.page.is_visible(waiting) and holder.name in tab.text(waiting))
+        assert waiter.name in tab.text(waiting)
+        assert holder.name in tab.text("[aria-label='Holding locks']")
+        tab.shoot(tmp_path, "activity")
     tab.page.context.close()
 
 
