@@ -41,6 +41,8 @@ class TransactionWriteLock:
         # Whether the transaction has asked for the lock, and whether a schema change has. The log may have needed none.
         self._was_asked = self.has_schema_lock = False
         self._was_late = False  # whether the transaction took the lock only to commit
+        # The lock is granted through the log, so the connection that applies the log must never wait for it.
+        self.is_exempt = False
 
     @property
     def held(self) -> HeldWriteLock | None:
@@ -48,8 +50,8 @@ class TransactionWriteLock:
 
     @property
     def is_settled(self) -> bool:
-        """Whether take() would do nothing, because the lock was already requested or this log has none."""
-        return self._was_asked or self.has_schema_lock or self._log.holds_write_lock
+        """Whether take() would do nothing, because the lock was already requested or is not needed."""
+        return self._was_asked or self.has_schema_lock or self.is_exempt or self._log.holds_write_lock
 
     def before_write(self, *, attempt: int) -> None:
         """Called before the first write.

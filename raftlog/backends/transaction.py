@@ -62,8 +62,6 @@ class BaseTransaction(ABC):
         self.max_bytes = max_bytes
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
         self.manual = False
-        # This connection applies the log, so its transactions are committed rather than proposed. See ApplyPort.
-        self.applies = False
         self.state = State.IDLE
         # The bytes by which statements that every host replays have enlarged the database, if _gather() can tell.
         self.growth = 0
@@ -87,7 +85,7 @@ class BaseTransaction(ABC):
 
         Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
         """
-        if self.applies or self.log.holds_write_lock or self.freshness.is_recent():
+        if self.log.holds_write_lock or self.freshness.is_recent():
             return
         starts_work = self.freshness.starts_work
         if self._is_fresh_anyway():

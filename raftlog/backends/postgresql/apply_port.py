@@ -5,19 +5,24 @@ Runs in the connection's thread, which owns all fields.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from itertools import chain
+from typing import Any
 
 import psycopg
 
 from raftlog.backends.apply_port import BaseApplyPort
+from raftlog.backends.postgresql.capture import START
 from raftlog.backends.postgresql.concurrent_index import rule_out_unfinished
-from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.interceptor import Call, StatementInterceptor
 from raftlog.backends.postgresql.pipeline import MetadataCursor
+from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.setup import READ_ONLY
+from raftlog.backends.postgresql.statements import StatementInfo, describe
 from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.backends.transaction import State
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine.port import Mode, RetryBatch
@@ -25,10 +30,56 @@ from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import CommandResult, Notifications, decode_write_set
 
 
+class ApplyingInterceptor(StatementInterceptor):
+    """Sends the state machine's statements to this host's server as they are, and commits them there."""
+
+    def execute(
+        self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object], *, is_many: bool = False
+    ) -> None:
+        sql = self._text(query)
+        with self.request():
+            self._handle(Call(sql, parameters, describe(sql), cursor, send, is_many))
+
+    def _outside(self, info: StatementInfo) -> Session:
+        return self.local
+
+    def _inside(self, call: Call) -> None:
+        self.raise_if_dead()
+        self.ensure_open()
+        self._send_call(self.local, call)
+
+    def _run_concurrently(self, call: Call) -> None:
+        self.alone(partial(self._inside, call))
+
+    def _settings_changed(self, session: Session, info: StatementInfo) -> None:
+        """Do nothing, because this session may write, and there is no second one to copy settings to."""
+
+    def _on_error(self, error: Exception) -> None:
+        self.applier.on_error(error)  # type: ignore[arg-type]
+
+    def ensure_open(self, *, writes: bool = False, modes: str = "") -> None:
+        if self.state is State.OPEN:
+            return
+        if self.unblocker is not None:
+            self.unblocker.begun()
+        self.execute_internally(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {START}")
+        self.applier.begun()
+        self.state = State.OPEN
+
+    def _commit_open(self) -> None:
+        self._commit_unchanged()
+
+    def _abandon(self) -> None:
+        try:
+            super()._abandon()
+        finally:
+            self.applier.schema.forget()
+
+
 class ApplyPort(BaseApplyPort):
     """Applies log entries through a PostgreSQL connection. BaseApplyPort documents the methods."""
 
-    _transaction: StatementInterceptor
+    _transaction: ApplyingInterceptor
     queues_commands = True
 
     def __init__(self, interceptor: StatementInterceptor) -> None:
@@ -46,7 +97,9 @@ class ApplyPort(BaseApplyPort):
                     "Have a superuser run `GRANT SET ON PARAMETER session_replication_role TO <role>` (PostgreSQL 15 "
                     "or newer), or connect as a superuser."
                 ) from error
-        interceptor.applies = True
+        # The interceptor is also the connection's transaction, to which cursors and sessions refer, so it cannot be
+        # replaced by another object.
+        interceptor.__class__ = ApplyingInterceptor
 
     def cancel_blockers(self) -> None:
         """Start cancelling local transactions that block this connection."""
@@ -63,7 +116,7 @@ class ApplyPort(BaseApplyPort):
     def leave(self) -> None:
         """Return the connection to application use."""
         self.end_short_transactions()
-        self._transaction.applies = False
+        self._transaction.__class__ = StatementInterceptor  # type: ignore[assignment]
         self._transaction.applier.versions.forget()
         self._transaction.execute_internally(READ_ONLY)
 

@@ -91,7 +91,7 @@ class Call(NamedTuple):
 
 
 class StatementInterceptor(Transaction):
-    """Every statement of one raw connection passes through here."""
+    """Every statement of an application's connection passes through here. See also apply_port.ApplyingInterceptor."""
 
     def execute(
         self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object], *, is_many: bool = False
@@ -100,13 +100,13 @@ class StatementInterceptor(Transaction):
         info = describe(sql)
         if info.names_in_values and parameters:
             info = describe(self._merged(sql, parameters))
-        if info.refusal and not self.applies:
+        if info.refusal:
             raise NotReplicable(info.refusal)
         if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # for these, _run_code() does it
             self.router.setting_names |= settings.own_names(sql, parameters)
         with self.request():
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
-            if info.word in upkeep.WORDS and not (self.applies or self.session.has_temporary):
+            if info.word in upkeep.WORDS and not self.session.has_temporary:
                 upkeep.after_statement(self, self._merged(sql, parameters))
 
     def _handle(self, call: Call) -> None:
@@ -125,7 +125,7 @@ class StatementInterceptor(Transaction):
                 self._savepoint(call)
             case _ if not self.in_autocommit:
                 self._inside(call)
-            case StatementKind.SCHEMA if info.is_concurrent and not self.applies:
+            case StatementKind.SCHEMA if info.is_concurrent:
                 self._run_concurrently(call)
             case StatementKind.READ | StatementKind.SESSION | StatementKind.MAINTENANCE if (
                 session := self._outside(info)
@@ -160,7 +160,7 @@ class StatementInterceptor(Transaction):
 
     def _outside(self, info: StatementInfo) -> Session | None:
         """Return the session in which a statement can run without a transaction, or None if it needs one."""
-        if self.applies or info.word in ("LISTEN", "UNLISTEN", "LOCK"):  # PostgreSQL refuses that LOCK
+        if info.word in ("LISTEN", "UNLISTEN", "LOCK"):  # PostgreSQL refuses that LOCK
             return self.local
         if info.kind is not StatementKind.READ:
             return self.router.last if self.router.is_pinned else self.local
@@ -182,11 +182,14 @@ class StatementInterceptor(Transaction):
                 self._send_call(session, call)
         except errors.ReadOnlySqlTransaction:  # it reaches a function that writes
             self.alone(partial(self._inside, call._replace(info=replace(info, kind=StatementKind.CODE))))
-        if info.sets_context and not self.applies:
-            self.router.settings_changed(session)
-            if info.word in ("RESET", "DISCARD"):
-                session.keep_read_only()
-                session.note_state()
+        if info.sets_context:
+            self._settings_changed(session, info)
+
+    def _settings_changed(self, session: Session, info: StatementInfo) -> None:
+        self.router.settings_changed(session)
+        if info.word in ("RESET", "DISCARD"):
+            session.keep_read_only()
+            session.note_state()
 
     # Inside a transaction
 
@@ -194,9 +197,8 @@ class StatementInterceptor(Transaction):
         info = call.info
         self.raise_if_dead()
         self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
-        if not self.applies:
-            self.router.confirm()
-        if self.applies or self.session.status is TransactionStatus.INERROR:
+        self.router.confirm()
+        if self.session.status is TransactionStatus.INERROR:
             self._send_call(self.session, call)
         elif info.kind is StatementKind.SEVERAL:
             self._run_several(call)
@@ -211,7 +213,7 @@ class StatementInterceptor(Transaction):
             self._change_schema(call._replace(info=replace(info, kind=StatementKind.SCHEMA)))
         elif not (self._may_be_large(call) and self._run_limited(call)):
             self._send_call(self.session, call)
-        if any("advisory" in name for name in info.calls) and not self.applies:  # it guards things outside the database
+        if any("advisory" in name for name in info.calls):  # it guards things outside the database
             self.router.confirm(0.0)
 
     def _note(self, info: StatementInfo) -> bool:

@@ -24,7 +24,7 @@ from psycopg.sql import quote
 from raftlog.backends.postgresql import gate
 from raftlog.backends.postgresql.altering import Altering
 from raftlog.backends.postgresql.apply import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
-from raftlog.backends.postgresql.capture import ROWS, START
+from raftlog.backends.postgresql.capture import ROWS
 from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.setup import ADVISORY_KEY
@@ -141,17 +141,18 @@ class Transaction(BaseTransaction):
             try:
                 yield
             except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
-                if self.applies:
-                    self.applier.on_error(error)  # type: ignore[arg-type]
-                elif isinstance(error, errors.SerializationFailure):
-                    effects.note_conflict()
-                    count_conflict()
-                    raise retry_error(str(error.diag.message_primary)) from error
-                elif self.state is State.OPEN and (self.session.connection.closed or isinstance(error, PrimaryLost)):
-                    self.die(lost := self._lost(error))
-                    if lost is not error:
-                        raise lost from error
+                self._on_error(error)
                 raise
+
+    def _on_error(self, error: Exception) -> None:
+        if isinstance(error, errors.SerializationFailure):
+            effects.note_conflict()
+            count_conflict()
+            raise retry_error(str(error.diag.message_primary)) from error
+        if self.state is State.OPEN and (self.session.connection.closed or isinstance(error, PrimaryLost)):
+            self.die(lost := self._lost(error))
+            if lost is not error:
+                raise lost from error
 
     def _lost(self, error: Exception) -> Exception:
         if not isinstance(error, psycopg.Error):
@@ -164,17 +165,11 @@ class Transaction(BaseTransaction):
     def ensure_open(self, *, writes: bool = False, modes: str = "") -> None:
         if self.state is State.OPEN:
             return
-        if self.applies:
-            if self.unblocker is not None:
-                self.unblocker.begun()
-            self.execute_internally(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {START}")
-            self.applier.begun()
-        else:
-            with Wait(WaitEvent.PRIMARY):
-                self._begun = begun = self._begin(modes, writes=writes)
-            self.session = begun.session
-            self._activity = reporter.add(Wait(None, str(self.session.pid)))
-            self.session.see(begun.schema_version)
+        with Wait(WaitEvent.PRIMARY):
+            self._begun = begun = self._begin(modes, writes=writes)
+        self.session = begun.session
+        self._activity = reporter.add(Wait(None, str(self.session.pid)))
+        self.session.see(begun.schema_version)
         self.state = State.OPEN
 
     def _begin(self, chosen: str, *, writes: bool) -> Begun:
@@ -248,7 +243,7 @@ class Transaction(BaseTransaction):
 
     def _commit_open(self) -> None:
         session, capture = self.session, self.session.capture
-        if self.applies or not (self.may_write or self.command or capture.has_changes):
+        if not (self.may_write or self.command or capture.has_changes):
             self._commit_unchanged()
             return
         can_prepare = self._can_prepare()
@@ -414,8 +409,6 @@ class Transaction(BaseTransaction):
         finally:
             if self.unblocker is not None:
                 self.unblocker.ended()
-            if self.applies:
-                self.applier.schema.forget()
             if self.altered is not None:
                 session.schema_changed()
                 self.local.schema_changed()
@@ -425,7 +418,8 @@ class Transaction(BaseTransaction):
             self._upkeep.clear()
             self._clear()
 
-    _reset = _abandon
+    def _reset(self) -> None:
+        self._abandon()
 
     def _end_on_server(self, session: Session) -> None:
         if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and the server decides without us

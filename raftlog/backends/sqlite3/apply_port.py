@@ -15,6 +15,7 @@ from typing import Any, Final
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.apply_port import BaseApplyPort
+from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.runtime import clock
 from raftlog.state_machine.port import Mode, RetryBatch
@@ -46,7 +47,10 @@ class ApplyPort(BaseApplyPort):
         self._releases_at = 0.0  # when release_space() next looks at the files
         # Whether short_transaction() is open.
         self._is_short = False
-        transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = True
+        self._previous = transaction.connection.interceptor
+        transaction.connection.interceptor = ApplyingInterceptor(transaction, self._previous.alias)
+        transaction.cluster.is_exempt = transaction.authorizer.allows_own_tables = True
+        transaction.write_lock.goes_first = True
         # A cursor for raftlog's own tables, which bypasses the StatementInterceptor.
         self._own = transaction.connection.cursor(_OwnCursor)
         self._own.row_factory = None
@@ -63,7 +67,9 @@ class ApplyPort(BaseApplyPort):
     def leave(self) -> None:
         """Return the connection to normal application use."""
         transaction = self._transaction
-        transaction.applies = transaction.authorizer.applies = transaction.write_lock.goes_first = False
+        transaction.connection.interceptor = self._previous
+        transaction.cluster.is_exempt = transaction.authorizer.allows_own_tables = False
+        transaction.write_lock.goes_first = False
         transaction.applier.versions.forget()
 
     def waits_for(self) -> str:

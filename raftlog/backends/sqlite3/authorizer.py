@@ -48,8 +48,8 @@ class Authorizer:
         self._entered = 0  # how many `with` blocks are open
         # Whether the application's statement runs in a transaction that is ready to capture its rows.
         self.may_write = False
-        # Whether this connection applies the log, and may therefore write to raftlog's own tables. ApplyPort sets it.
-        self.applies = False
+        # Whether statements may write to raftlog's own tables. ApplyPort sets it.
+        self.allows_own_tables = False
         # Whether the statement is replicated as SQL, in which case its rows need no capture triggers.
         self.is_replayed = False
         self.preparing: StatementInfo | None = None  # the application's current or most recent statement
@@ -143,7 +143,7 @@ class Authorizer:
             info.writes.add(table)
             return ""
         if table in OWN_TABLES:
-            return "" if self.applies else f"{table} belongs to raftlog and cannot be written to directly"
+            return "" if self.allows_own_tables else f"{table} belongs to raftlog and cannot be written to directly"
         if table == "sqlite_sequence":
             return "" if info.sets_sequence else "a statement that changes sqlite_sequence must name it directly"
         if table.startswith("sqlite_"):

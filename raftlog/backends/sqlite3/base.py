@@ -21,7 +21,7 @@ from raftlog.backends.sqlite3.connection import Connection, Cursor
 from raftlog.backends.sqlite3.connection_lock import gate
 from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
 from raftlog.backends.sqlite3.forking import transactions, wrappers
-from raftlog.backends.sqlite3.interceptor import StatementInterceptor
+from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.write_lock import WriteLock
@@ -118,7 +118,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 max_bytes=max_transaction_bytes(),
                 snapshot_isolation=self._snapshot_isolation,
             )
-            connection.transaction, connection.interceptor = transaction, StatementInterceptor(transaction, self.alias)
+            connection.transaction, connection.interceptor = transaction, ProposingInterceptor(transaction, self.alias)
             transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)
         return connection
@@ -140,7 +140,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _cursor(self, name: str | None = None) -> Any:
         forks.notice()
-        if self.connection is not None and self.connection.transaction.has_lost_its_file():
+        if self.connection is not None and self.connection.interceptor.must_reconnect():
             self.close()  # and open the new file
         return super()._cursor(name)  # type: ignore[misc]
 
@@ -233,5 +233,5 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         transaction: Transaction = self.connection.transaction
         with self.wrap_database_errors:
             if autocommit and transaction.manual and transaction.state is not State.IDLE:
-                transaction.commit()  # as the sqlite3 module does when isolation_level becomes None
+                self.connection.commit()  # as the sqlite3 module does when isolation_level becomes None
         transaction.manual = not autocommit

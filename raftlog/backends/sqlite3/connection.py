@@ -133,7 +133,7 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcut methods also use guarded cursors."""
 
-    # DatabaseWrapper sets both right after opening the connection.
+    # DatabaseWrapper sets both right after opening the connection. ApplyPort replaces the interceptor.
     interceptor: StatementInterceptor
     transaction: Transaction
 
@@ -163,11 +163,10 @@ class Connection(sqlite3.Connection):
         return self.cursor().executemany(sql, parameters)
 
     def commit(self) -> None:
-        self.transaction.commit()
+        self.interceptor.commit()
 
     def rollback(self) -> None:
-        self.transaction.check_end()
-        self.transaction.rollback()
+        self.interceptor.rollback()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
         # The inherited method would end SQLite's transaction but leave the captured changes for the next commit.

@@ -86,7 +86,7 @@ def _as_number(text: str, affinity: str) -> Value:
 
 def may_skip_run(transaction: Transaction, parameters: Sequence[Any]) -> bool:
     """Return whether a statement may be proposed without running it, and if so prepare the connection."""
-    if transaction.applies or transaction.cluster.is_settled or not transaction.in_autocommit:
+    if transaction.cluster.is_settled or not transaction.in_autocommit:
         return False
     if has_large_values(parameters):
         return False

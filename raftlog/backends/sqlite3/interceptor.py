@@ -1,5 +1,6 @@
 """Decides how each statement of a connection is handled: as a read, captured, replayed on every host, or refused.
 
+An application's connection has a ProposingInterceptor, and the one that applies the log has an ApplyingInterceptor.
 Errors about BEGIN, COMMIT and savepoints use SQLite's own wording, as they do on the stock backend.
 
 Rules: order of changes, schema entries, cluster's write lock.
@@ -8,6 +9,7 @@ Rules: order of changes, schema entries, cluster's write lock.
 from __future__ import annotations
 
 import sqlite3
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -22,17 +24,18 @@ from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
 
 
-class StatementInterceptor:
+class StatementInterceptor(ABC):
     """Dispatches every statement of one raw connection. Each public method takes the connection's lock."""
 
     def __init__(self, transaction: Transaction, alias: str) -> None:
         self.transaction = transaction
-        self._alias = alias
+        self.alias = alias
         self.fast_insert = FastInsert(transaction)
         self._writer = Writer(transaction)
         # Whether statements are replicated as SQL, as a table copy is. DatabaseWrapper.replaying() sets it.
@@ -40,38 +43,43 @@ class StatementInterceptor:
         self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses it
 
     def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
-        transaction = self.transaction
         info = self._statements.get(sql) or self._describe(sql)
-        kind = info.kind
         cursor.clear()
-        with transaction.lock:
-            transaction.row_locks.before(info, parameters)
-            # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
-            needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
-            if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
-                transaction.before_statement(sql)
-            if kind is StatementKind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
-                cursor.inserted(keys)
-                return
-            if kind is StatementKind.OTHER:  # perhaps a PRAGMA
-                sql = self._before_pragma(sql, info)
-            if kind is StatementKind.MAINTENANCE:
-                upkeep.run(transaction, self._alias, cursor, sql, parameters)
-            elif self.replays_next or kind is StatementKind.SCHEMA:
-                self._schema(cursor, sql, parameters, info)
-            elif kind is StatementKind.READ or kind is StatementKind.OTHER:
-                self._read(cursor, sql, parameters, info)
-            elif kind is StatementKind.WRITE:
-                self._writer.write(cursor, sql, [parameters], info, is_many=False)
-            elif kind is StatementKind.EXPLAIN:
-                transaction.raise_if_dead()
-                with transaction.internal():
-                    cursor.run(sql, parameters)
-                    cursor.read_ahead()
-            elif kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK):
-                self._begin_or_end(info)
-            else:
-                transaction.savepoint(kind, savepoint_name(sql))
+        with self.transaction.lock:
+            self._execute(cursor, sql, parameters, info)
+
+    def _execute(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        transaction, kind = self.transaction, info.kind
+        if kind is StatementKind.OTHER:  # perhaps a PRAGMA
+            sql = self._before_pragma(sql, info)
+        if kind is StatementKind.MAINTENANCE:
+            upkeep.run(transaction, self.alias, cursor, sql, parameters, self._is_in_node())
+        elif self.replays_next or kind is StatementKind.SCHEMA:
+            self._schema(cursor, sql, parameters, info)
+        elif kind is StatementKind.READ or kind is StatementKind.OTHER:
+            self._read(cursor, sql, parameters, info)
+        elif kind is StatementKind.WRITE:
+            self._write(cursor, [parameters], info, is_many=False)
+        elif kind is StatementKind.EXPLAIN:
+            transaction.raise_if_dead()
+            with transaction.internal():
+                cursor.run(sql, parameters)
+                cursor.read_ahead()
+        elif kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK):
+            self._begin_or_end(info)
+        else:
+            transaction.savepoint(kind, savepoint_name(sql))
+
+    def _begin_or_end(self, info: StatementInfo) -> None:
+        is_open = self.transaction.state is not State.IDLE
+        if info.kind is StatementKind.BEGIN:
+            if is_open:
+                raise sqlite3.OperationalError("cannot start a transaction within a transaction")
+            self._begin(info)
+        elif is_open:
+            (self.commit if info.kind is StatementKind.COMMIT else self.rollback)()
+        else:
+            raise sqlite3.OperationalError(f"cannot {info.kind.value} - no transaction is active")
 
     def _before_pragma(self, sql: str, info: StatementInfo) -> str:
         """Prepare the connection for a PRAGMA, and return the statement to run."""
@@ -97,7 +105,7 @@ class StatementInterceptor:
                 transaction.row_locks.before(info, rows[0])
             transaction.before_statement(sql)
             if info.kind is StatementKind.WRITE:
-                self._writer.write(cursor, sql, rows, info, is_many=True)
+                self._write(cursor, rows, info, is_many=True)
             else:
                 transaction.authorizer.preparing = info
                 sqlite3.Cursor.executemany(cursor, sql, rows)
@@ -112,13 +120,73 @@ class StatementInterceptor:
         self._statements[sql] = info
         return info
 
+    @contextmanager
+    def reading_to_write(self) -> Iterator[None]:
+        """Wrap a select_for_update() query, which reads rows that the transaction intends to write.
+
+        As on SQLite, it takes no lock. These reads are certified at every isolation level, though.
+        """
+        read_set = self.transaction.read_set
+        read_set.locks = True
+        try:
+            yield
+        finally:
+            read_set.locks = False
+
+    def commit(self) -> None:
+        self.transaction.commit()
+
+    def rollback(self) -> None:
+        self.transaction.rollback()
+
+    @abstractmethod
+    def must_reconnect(self) -> bool:
+        """Return whether Django must reopen the connection, because the database file has been replaced."""
+
+    @abstractmethod
+    def _is_in_node(self) -> bool: ...
+
+    @abstractmethod
+    def _begin(self, info: StatementInfo) -> None: ...
+
+    @abstractmethod
+    def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None: ...
+
+    @abstractmethod
+    def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None: ...
+
+    @abstractmethod
+    def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        """Run DDL or a schema editor's table copy, which is replicated as a statement (rule: schema entries)."""
+
+
+class ProposingInterceptor(StatementInterceptor):
+    """Runs an application's statements. Reads wait until they are fresh, and a commit proposes the changes."""
+
+    def _execute(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        transaction, kind = self.transaction, info.kind
+        transaction.row_locks.before(info, parameters)
+        # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
+        needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
+        if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
+            transaction.before_statement(sql)
+        if kind is StatementKind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
+            cursor.inserted(keys)
+        else:
+            super()._execute(cursor, sql, parameters, info)
+
+    def must_reconnect(self) -> bool:
+        return self.transaction.has_lost_its_file()
+
+    def _is_in_node(self) -> bool:
+        return self.transaction.belongs_to_node
+
+    def _begin(self, info: StatementInfo) -> None:
+        self.transaction.begin(locks_at_once=info.locks_at_once)
+
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         """Run a statement that appears not to write. It still may: SpatiaLite's functions change the schema."""
         transaction = self.transaction
-        if transaction.applies:
-            with transaction.internal():
-                cursor.run(sql, parameters)
-            return
         if transaction.state is not State.IDLE:
             transaction.raise_if_dead()
             # Even for a PRAGMA, because Django expects `foreign_keys = OFF` to have no effect in a transaction.
@@ -158,39 +226,84 @@ class StatementInterceptor:
             )
         return transaction.authorizer.virtual_tables != known
 
+    def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        self._writer.write(cursor, runs, info, is_many=is_many)
+
     def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        """Run DDL or a schema editor's table copy, which is replicated as a statement (rule: schema entries)."""
         transaction = self.transaction
         transaction.raise_if_dead()
-        if transaction.applies and transaction.state is State.IDLE:
-            transaction.check_end(has_changes=True)
-            self._read(cursor, sql, parameters, info)  # the state machine's own preparations
-        else:
-            transaction.replay_in_entry(partial(self._writer.replay, cursor, sql, parameters, info))
+        transaction.replay_in_entry(partial(self._writer.replay, cursor, sql, parameters, info, transaction.die))
 
-    @contextmanager
-    def reading_to_write(self) -> Iterator[None]:
-        """Wrap a select_for_update() query, which reads rows that the transaction intends to write.
 
-        As on SQLite, it takes no lock. These reads are certified at every isolation level, though.
-        """
-        read_set = self.transaction.read_set
-        read_set.locks = True
+class ApplyingInterceptor(StatementInterceptor):
+    """Runs the statements of the state machine and its commands, and commits them to this host's database.
+
+    The log has already ordered them, so they wait for nothing but the host's write lock, and nothing is certified.
+    """
+
+    def must_reconnect(self) -> bool:
+        return False  # the node must notice that its file is gone, which it does at its next write
+
+    def _is_in_node(self) -> bool:
+        return True
+
+    def _begin(self, info: StatementInfo) -> None:
+        transaction = self.transaction
+        transaction.read_ahead()
+        transaction.file.check()
+        transaction.lock.outside(transaction.write_lock.take)
+        transaction.start_capturing()
+
+    def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        with self.transaction.internal():
+            cursor.run(sql, parameters)
+
+    def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        transaction = self.transaction
+        transaction.raise_if_dead()
+        is_alone = transaction.in_autocommit
         try:
-            yield
+            if transaction.state is not State.WRITING:
+                self._begin(info)
+            self._writer.capture(cursor, runs, info, is_many=is_many, is_limited=False)
+            if is_alone:
+                self.commit()
         finally:
-            read_set.locks = False
+            if is_alone:
+                transaction.rollback()
 
-    def _begin_or_end(self, info: StatementInfo) -> None:
-        transaction, kind = self.transaction, info.kind
-        if kind is not StatementKind.BEGIN:
-            if transaction.state is State.IDLE:
-                raise sqlite3.OperationalError(f"cannot {kind.value} - no transaction is active")
-            transaction.check_end()
-            (transaction.commit if kind is StatementKind.COMMIT else transaction.rollback)()
-        elif transaction.state is not State.IDLE:
-            raise sqlite3.OperationalError("cannot start a transaction within a transaction")
-        elif transaction.applies:
-            transaction.start_writing()
-        else:
-            transaction.begin(locks_at_once=info.locks_at_once)
+    def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+        transaction = self.transaction
+        transaction.raise_if_dead()
+        if transaction.state is State.IDLE:  # the state machine's own preparations
+            _refuse_if(is_applying())
+            self._read(cursor, sql, parameters, info)
+            return
+        if transaction.state is not State.WRITING:
+            self._begin(info)
+        # The transaction holds other entries too, so a refusal must undo only this statement. The savepoint is released
+        # with that of the command, or with the transaction.
+        name = "raftlog_statement"
+        transaction.savepoint(StatementKind.SAVEPOINT, name)
+        self._writer.replay(
+            cursor, sql, parameters, info, lambda _: transaction.savepoint(StatementKind.ROLLBACK_TO, name)
+        )
+
+    def commit(self) -> None:
+        transaction = self.transaction
+        with transaction.lock:
+            _refuse_if(is_applying() if transaction.capture.sink.changes else runs_command())
+            (transaction.commit_locally if transaction.state is State.WRITING else transaction.commit)()
+
+    def rollback(self) -> None:
+        _refuse_if(runs_command())
+        super().rollback()
+
+
+def _refuse_if(is_forbidden: bool) -> None:
+    """A COMMIT or ROLLBACK in a command would split its batch, and a hook's rows would be committed on one host."""
+    if is_forbidden:
+        raise NotReplicable(
+            "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make "
+            "changes inside the command, without ending the transaction"
+        )

@@ -17,12 +17,10 @@ from raftlog.backends.locking import TransactionWriteLock
 from raftlog.backends.transaction import BaseTransaction
 from raftlog.client import effects
 from raftlog.client.exceptions import (
-    NotReplicable,
     TransactionConflict,
 )
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import lost
-from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.transactions import fragments
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
@@ -136,7 +134,7 @@ class RolledBackTransaction(BaseTransaction):
     @contextmanager
     def changing_schema(self) -> Iterator[None]:
         """Hold the schema lock outside a transaction, unless a schema editor already does."""
-        if self.cluster.is_settled or self.cluster.has_schema_lock or self.applies:
+        if self.cluster.is_settled or self.cluster.has_schema_lock:
             yield
             return
         self.cluster.lock_schema()
@@ -146,24 +144,14 @@ class RolledBackTransaction(BaseTransaction):
             self.cluster.unlock_schema()
 
     def _begin_schema_change(self) -> None:
-        if not self.applies:
-            self.cluster.take(is_schema_lock=True)
+        self.cluster.take(is_schema_lock=True)
 
     def lock_schema(self) -> None:
         """Take the cluster's write lock for a schema editor."""
-        if not self.applies:
-            self.cluster.lock_schema()
+        self.cluster.lock_schema()
 
     def unlock_schema(self) -> None:
         self.cluster.unlock_schema()
-
-    def check_end(self, *, has_changes: bool = False) -> None:
-        """Refuse a COMMIT or ROLLBACK during apply: it would split a command's batch, or commit a hook's rows."""
-        if self.applies and (is_applying() if has_changes else runs_command()):
-            raise NotReplicable(
-                "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make "
-                "changes inside the command, without ending the transaction"
-            )
 
     def _commit_changes(self) -> None:
         """Commit through the log if anything changed. Raises an error unless the entry is applied."""

@@ -81,7 +81,7 @@ class RowLocks:
     def take(self, contention: Contention) -> bool:
         """Wait for the locks on the contention's rows, and return whether it has waited. It may not get them."""
         transaction = self._transaction
-        if not contention.rows or self._was_asked or transaction.applies or transaction.cluster.is_settled:
+        if not contention.rows or self._was_asked or transaction.cluster.is_settled:
             return False
         if transaction.state is State.WRITING:  # this host must be able to apply the previous holder's entry
             transaction.pausing.pause()

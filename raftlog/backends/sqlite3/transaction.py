@@ -118,7 +118,7 @@ class Transaction(RolledBackTransaction):
 
     def has_lost_its_file(self) -> bool:
         """Return whether the connection is idle and must be reopened on a replaced file (rule: installed snapshots)."""
-        return self.state is State.IDLE and not (self.applies or self.manual or self.file.is_same())
+        return self.state is State.IDLE and not (self.manual or self.file.is_same())
 
     # Begin
 
@@ -180,7 +180,7 @@ class Transaction(RolledBackTransaction):
         work = effects.current()
         if work is None or not work.can_retry or self.in_autocommit or self._locked_at_once:
             return None
-        if self.applies or self.log.holds_write_lock or self.cluster.has_schema_lock:
+        if self.cluster.is_exempt or self.log.holds_write_lock or self.cluster.has_schema_lock:
             return None
         with self.lock:
             self.before_statement()
@@ -218,15 +218,18 @@ class Transaction(RolledBackTransaction):
             self.freshness.begin_work()
         self.read_ahead()
         self.file.check()
-        if not self.applies:
-            self._wait(self.cluster.before_write, attempt=attempt)
+        self._wait(self.cluster.before_write, attempt=attempt)
         if self.state is State.BEGUN and (self.cluster.held or not attempt):  # see _run_alone() for single statements
             self.wait_until_fresh(writes=True)
         self._take_hosts_write_lock()
+        self.start_capturing()
+        self.pausing.watch()
+
+    def start_capturing(self) -> None:
+        """Begin SQLite's own write transaction. The caller has taken the host's write lock."""
         self.renew_snapshot("BEGIN IMMEDIATE")
         self.capture.sink.clear(enabled=True)
         self.state = State.WRITING
-        self.pausing.watch()
 
     def renew_snapshot(self, begin: str) -> None:
         """Continue on the latest state, or abort if what was read has changed. Call read_ahead() first."""
@@ -241,9 +244,6 @@ class Transaction(RolledBackTransaction):
             raise
 
     def _take_hosts_write_lock(self) -> None:
-        if self.applies:
-            self.lock.outside(self.write_lock.take)
-            return
         timeout = self.lock_timeout()
         if not self.cluster.is_settled:
             if self._wait(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
@@ -324,7 +324,7 @@ class Transaction(RolledBackTransaction):
             if (contention := self.row_locks.statement) is not None:
                 self.row_locks.take(contention)
             self.start_writing(attempt if contention is None or contention.needs_write_lock(attempt) else 1)
-            is_optimistic = not (self.applies or self.cluster.is_settled)
+            is_optimistic = not self.cluster.is_settled
             run()
             self.commit()
         except BaseException as error:
@@ -341,7 +341,7 @@ class Transaction(RolledBackTransaction):
 
     def write_under_lock(self, take: Callable[[], None]) -> None:
         """Start or continue writing under the cluster's write lock, which `take` takes. Raises like start_writing()."""
-        if self.state is State.WRITING and not (self.applies or self.cluster.is_settled):
+        if self.state is State.WRITING and not self.cluster.is_settled:
             self.pausing.pause()
         if self.state is not State.WRITING:
             self._wait(take)
@@ -350,7 +350,7 @@ class Transaction(RolledBackTransaction):
     def take_write_lock(self) -> None:
         """Take the cluster's write lock now if the transaction has written without it. Raises like start_writing()."""
         with self.lock:
-            if self.state in (State.WRITING, State.PAUSED) and not self.applies:
+            if self.state in (State.WRITING, State.PAUSED):
                 self.write_under_lock(self.cluster.take)
             self.raise_if_dead()
 
@@ -378,7 +378,7 @@ class Transaction(RolledBackTransaction):
 
     def _rollback_to(self, change_count: int) -> None:
         sink = self.capture.sink
-        if not self.applies:
+        if not self.cluster.is_exempt:  # the log has ordered a command, so its reads are not certified
             self.read_set.undone(sink.changes.between(change_count, len(sink.changes)), sink.table_schemas)
             undone = sink.changes.between(change_count, len(sink.changes))  # no host will check their row counts
             self.read_set.add_tables({change.table for change in undone if isinstance(change, Addition)})
@@ -391,7 +391,6 @@ class Transaction(RolledBackTransaction):
     def commit(self) -> None:
         """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
         with self.lock, self.committing():
-            self.check_end(has_changes=bool(self.capture.sink.changes))
             try:
                 if self.state is not State.IDLE:
                     self.before_statement(is_commit=True)
@@ -404,13 +403,15 @@ class Transaction(RolledBackTransaction):
                 if self.connection.in_transaction:
                     self.execute_internally("COMMIT /* raftlog */")
                 self._reset()
-            elif self.applies:
-                self.execute_internally("COMMIT /* raftlog */")
-                self.capture.committed()
-                self._abandon()
             else:
                 self.read_ahead()
                 self._commit_changes()
+
+    def commit_locally(self) -> None:
+        """Commit a writing transaction to this host's database. Only the ApplyingInterceptor may do that."""
+        self.execute_internally("COMMIT /* raftlog */")
+        self.capture.committed()
+        self._abandon()
 
     def _gather(self) -> WriteSet | None:
         self.file.check()

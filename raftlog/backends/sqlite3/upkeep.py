@@ -44,8 +44,8 @@ DEFAULT_MASK, ONLY_LIST = 0xFFFE, 1  # arguments of PRAGMA optimize
 _optimizes_from = -inf  # monotonic seconds; any thread may set it
 
 
-def run(transaction: Transaction, alias: str, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
-    """Run a statement of StatementKind.MAINTENANCE."""
+def run(transaction: Transaction, alias: str, cursor: GuardedCursor, sql: str, parameters: Any, in_node: bool) -> None:
+    """Run a statement of Kind.MAINTENANCE. `in_node` is true on the node's own connection, which cannot propose."""
     tokens = sqlite_tokens(sql)
     words, is_alone = Words(tokens), transaction.state is State.IDLE
     transaction.raise_if_dead()
@@ -57,9 +57,9 @@ def run(transaction: Transaction, alias: str, cursor: GuardedCursor, sql: str, p
         if mask & ONLY_LIST:
             _run_here(transaction, cursor, sql, parameters)
             return
-        if not (transaction.applies or transaction.belongs_to_node or staleness.allowed(0.0) == inf):
+        if not (in_node or staleness.allowed(0.0) == inf):
             transaction.when_committed(partial(_optimize, transaction, mask))
-    elif transaction.applies or transaction.belongs_to_node:
+    elif in_node:
         raise NotReplicable(f"{words[0]} cannot run in a command or an init_command; run it from the application")
     elif words[0] == "ANALYZE":
         if is_alone:

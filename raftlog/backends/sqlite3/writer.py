@@ -9,7 +9,7 @@ Rules: order of changes, schema entries, large statements, additions.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
 
 from django.db.utils import OperationalError
@@ -26,7 +26,6 @@ from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.virtual_tables import virtual_write
-from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
@@ -41,14 +40,14 @@ class Writer:
         self._transaction = transaction
         self._undone_to = 0  # how many captured changes remain if the running statement fails
 
-    def write(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
         """Run the statement once for each set of parameters in `runs`. `is_many` is true for executemany()."""
         transaction = self._transaction
         transaction.raise_if_dead()
         is_alone = transaction.in_autocommit
         # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
         may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
-        addition = additions.parse(sql, runs[0]) if may_add else None
+        addition = additions.parse(info.sql, runs[0]) if may_add else None
         if addition and (count := propose_addition(transaction, addition, runs[0])):
             with transaction.internal():
                 cursor.replayed(count)
@@ -56,8 +55,9 @@ class Writer:
 
         def run() -> None:
             start = len(transaction.capture.sink.changes)
-            self._captured(cursor, sql, runs, info, is_many)
-            if not (transaction.applies or (addition and self._as_addition(addition, runs[0], info, start))):
+            is_limited = info.may_be_large and not (is_many or info.sets_sequence)
+            self.capture(cursor, runs, info, is_many=is_many, is_limited=is_limited)
+            if not (addition and self._as_addition(addition, runs[0], info, start)):
                 for parameters in runs:
                     transaction.read_set.add(info, parameters)
 
@@ -79,20 +79,21 @@ class Writer:
                 transaction.read_set.defer(parsed.table, info, parameters)
         return True
 
-    def _captured(self, cursor: GuardedCursor, sql: str, runs: list[Any], info: StatementInfo, is_many: bool) -> None:
+    def capture(
+        self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool, is_limited: bool
+    ) -> None:
         """Run a writing statement, and discard any captured changes that SQLite undoes.
 
         The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
-        installed and the statement is retried.
+        installed and the statement is retried. If it `is_limited` and changes many rows, it is recorded as SQL instead.
         """
-        transaction = self._transaction
+        transaction, sql = self._transaction, info.sql
         authorizer = transaction.authorizer
         transaction.read_set.before_change(transaction.read_ahead)
         if info.replaces:
             with transaction.internal():
                 transaction.capture.see_replaced()
         sink = transaction.capture.sink
-        is_limited = info.may_be_large and not (is_many or info.sets_sequence or transaction.applies)
         self._undone_to = len(sink.changes)
         while True:
             sink.rows_left = large_statements.LARGE_ROWS if is_limited else -1
@@ -196,11 +197,12 @@ class Writer:
         with transaction.internal():
             return dict(transaction.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall())
 
-    def replay(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def replay(
+        self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo, undo: Callable[[Exception], None]
+    ) -> None:
+        """Run a statement and record it as SQL. If its effects cannot be replicated, `undo` is given the error."""
         transaction = self._transaction
         authorizer = transaction.authorizer
-        if transaction.applies:  # released with the command's savepoint, or with the transaction
-            transaction.savepoint(StatementKind.SAVEPOINT, "raftlog_statement")
         with transaction.internal():
             settings = read_pragmas(transaction.cursor)
             transaction.capture.drop()
@@ -219,10 +221,7 @@ class Writer:
             transaction.capture.sink.enabled = transaction.state is State.WRITING
         if info.makes_trigger and (refused := transaction.capture.schema.virtual_tables.refused):
             reason = f"{min(refused.values())}, so it cannot be replicated. {FILL_OTHERWISE}"
-            if transaction.applies:  # the transaction holds other entries, too
-                transaction.savepoint(StatementKind.ROLLBACK_TO, "raftlog_statement")
-            else:
-                transaction.die(NotReplicable(reason))
+            undo(NotReplicable(reason))
             raise NotReplicable(reason)
         with transaction.internal():
             transaction.capture.schema.forget()
