@@ -52,7 +52,7 @@ COMMENTS = ("{}", "/* INSERT; */ {}", "-- CREATE\n{}", "{} /*route='x; DROP',tra
 def test_a_comment_does_not_change_the_kind_of_a_statement(comment):
     for name in ('"s1_x1"', "s1_x1"):
         for words in ("SAVEPOINT", "RELEASE SAVEPOINT", "ROLLBACK TO SAVEPOINT", "rollback to", "Release"):
-            assert sqlite.savepoint_name(comment.format(f"{words} {name}")) == "s1_x1"
+            assert sqlite.describe(comment.format(f"{words} {name}")).savepoint == "s1_x1"
     kinds = {
         "SELECT 1": sqlite.StatementKind.READ,
         "INSERT INTO t VALUES (1)": sqlite.StatementKind.WRITE,

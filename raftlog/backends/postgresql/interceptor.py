@@ -31,7 +31,7 @@ from raftlog.backends.postgresql.proof import run_proved
 from raftlog.backends.postgresql.replayable import as_replay
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.setup import EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING
-from raftlog.backends.postgresql.statements import StatementInfo, describe, replayable, savepoint_name
+from raftlog.backends.postgresql.statements import StatementInfo, describe, replayable
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
@@ -335,7 +335,7 @@ class StatementInterceptor(Transaction):
         if not self.in_autocommit:
             self.ensure_open()  # otherwise PostgreSQL reports that there is no transaction
         self._send_call(self.session, call)
-        name = savepoint_name(call.sql)
+        name = call.info.savepoint
         if kind is StatementKind.SAVEPOINT:
             self.listens.append((name, ""))
         elif marks := [at for at, (each, _) in enumerate(self.listens) if each == name]:

@@ -93,6 +93,7 @@ class StatementInfo:
     names_temporary: bool = False  # it may create a temporary object
     is_rewritten: bool = False  # see rewriting.py
     is_concurrent: bool = False  # a schema statement with CONCURRENTLY
+    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in quotes
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
     words: frozenset[str] = frozenset()
     # Names before a parenthesis, which may be functions, excluding the most common ones.
@@ -136,6 +137,9 @@ def describe(sql: str) -> StatementInfo:
         names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
         is_rewritten=is_notifying,
         is_concurrent=_concurrently(words) >= 0,
+        savepoint=_last_name(sql, words)
+        if kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
+        else "",
         words=frozenset(names.values()),
         calls=frozenset(
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
@@ -207,9 +211,8 @@ def _switches_triggers_off(words: Words) -> bool:
     return position >= 0 and (words[position + 2] in ("ALL", "USER") or words.text(position + 2).startswith("raftlog_"))
 
 
-def savepoint_name(sql: str) -> str:
-    """The last word of SAVEPOINT, RELEASE or ROLLBACK TO, in quotes."""
-    last = next(token for token in reversed(postgresql_tokens(sql)) if token.text != ";")
+def _last_name(sql: str, words: Words) -> str:
+    last = next(token for token in reversed(words.tokens) if token.text != ";")
     return f'"{last.text.lower()}"' if last.kind == TokenKind.WORD else sql[last.start : last.stop]
 
 

@@ -15,7 +15,6 @@ from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture import Capture
 from raftlog.backends.sqlite3.replayable import copies_only
 from raftlog.backends.sqlite3.statements import StatementInfo
-from raftlog.state_machine.tokens import Words, sqlite_tokens
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 
@@ -36,18 +35,17 @@ class Altering(BaseAltering):
     def after_statement(self, sql: str, parameters: Any, info: StatementInfo) -> set[str]:
         """Record a schema statement's effects, and return the tables in which it may have broken references."""
         before, after = self._tables, self._read_tables()
-        words = Words(sqlite_tokens(sql))
         filled = {name for name in after if name not in before or before[name][0] != after[name][0]}
         filled |= info.writes & after.keys()
         reshaped = {name for name in after.keys() - filled if before[name] != after[name]}
-        self.note_effects(filled, reshaped, lambda: self._computes(words, sql, parameters, info))
-        return filled | (before.keys() - after.keys()) | (reshaped if words.has(("REFERENCES",)) else set())
+        self.note_effects(filled, reshaped, lambda: self._computes(sql, parameters, info))
+        return filled | (before.keys() - after.keys()) | (reshaped if info.has_references else set())
 
-    def _computes(self, words: Words, sql: str, parameters: Any, info: StatementInfo) -> bool:
-        if info.may_be_large and words[0] == "INSERT":
+    def _computes(self, sql: str, parameters: Any, info: StatementInfo) -> bool:
+        if info.may_be_large and info.word == "INSERT":
             table = next((name for name in info.writes if name.lower() == info.target), "")
             return not copies_only(self._cursor, self._capture.schema, sql, parameters, table)
-        return words[0] != "ALTER"  # SQLite adds a column to existing rows only with a constant default
+        return info.word != "ALTER"  # SQLite adds a column to existing rows only with a constant default
 
     def _read_tables(self) -> dict[str, tuple[int, str]]:
         rows = self._cursor.execute("SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table'")

@@ -18,7 +18,7 @@ from typing import Any, Final
 from raftlog.backends.sqlite3 import upkeep
 from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.fast_insert import FastInsert
-from raftlog.backends.sqlite3.statements import StatementInfo, describe, savepoint_name
+from raftlog.backends.sqlite3.statements import StatementInfo, describe
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.statements import StatementKind
@@ -53,7 +53,7 @@ class StatementInterceptor(ABC):
         if kind is StatementKind.OTHER:  # perhaps a PRAGMA
             sql = self._before_pragma(sql, info)
         if kind is StatementKind.MAINTENANCE:
-            upkeep.run(transaction, self.alias, cursor, sql, parameters, self._is_in_node())
+            upkeep.run(transaction, self.alias, cursor, info, parameters, self._is_in_node())
         elif self.replays_next or kind is StatementKind.SCHEMA:
             self._schema(cursor, sql, parameters, info)
         elif kind is StatementKind.READ or kind is StatementKind.OTHER:
@@ -68,7 +68,7 @@ class StatementInterceptor(ABC):
         elif kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK):
             self._begin_or_end(info)
         else:
-            transaction.savepoint(kind, savepoint_name(sql))
+            transaction.savepoint(kind, info.savepoint)
 
     def _begin_or_end(self, info: StatementInfo) -> None:
         is_open = self.transaction.state is not State.IDLE
@@ -103,7 +103,7 @@ class StatementInterceptor(ABC):
         with transaction.lock:
             if rows:
                 transaction.row_locks.before(info, rows[0])
-            transaction.before_statement(sql)
+            transaction.before_statement(info)
             if info.kind is StatementKind.WRITE:
                 self._write(cursor, rows, info, is_many=True)
             else:
@@ -169,7 +169,7 @@ class ProposingInterceptor(StatementInterceptor):
         # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
         needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
         if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
-            transaction.before_statement(sql)
+            transaction.before_statement(info)
         if kind is StatementKind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
             cursor.inserted(keys)
         else:

@@ -8,7 +8,6 @@ cannot be paused, because a statement is running or it has lost its lock, it is 
 
 from __future__ import annotations
 
-import re
 import weakref
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -16,6 +15,7 @@ from raftlog.backends.sqlite3.capture import changed_rows
 from raftlog.backends.sqlite3.changes import Changes
 from raftlog.backends.sqlite3.hold_limit import HoldLimit
 from raftlog.backends.sqlite3.redo import redo
+from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client import effects
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
 FEW_CHANGES: Final = 8
 # A transaction must be idle for this many times as long as its last redo took, so that redoing never dominates it.
 PATIENCE: Final = 4
-# These functions report on the connection's last statement, which after a pause is one of the redo.
-_ABOUT_LAST_STATEMENT: Final = re.compile(r"\b(?:last_insert_rowid|changes)\s*\(", re.IGNORECASE)
 
 
 class Paused(NamedTuple):
@@ -148,9 +146,9 @@ class Pausing:
         transaction.give_up_hosts_write_lock()
         transaction.state = State.PAUSED
 
-    def check_unnoticed(self, sql: str) -> None:
+    def check_unnoticed(self, info: StatementInfo) -> None:
         """Raise TransactionConflict if the statement would have another result than without the pause."""
-        if _ABOUT_LAST_STATEMENT.search(sql):
+        if info.asks_about_last_statement:  # after a pause, the connection's last statement is one of the redo
             effects.note_conflict()
             self._transaction.die(retry_error("it called changes() or last_insert_rowid() after it had been paused"))
             self._transaction.raise_if_dead()

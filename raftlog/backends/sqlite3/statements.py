@@ -27,6 +27,9 @@ _KINDS: Final = KINDS | {
     "VACUUM": StatementKind.MAINTENANCE,
 }
 _OPTIMIZE: Final = r"(?i)\s*PRAGMA\W+(?:main\W+)?optimize\b"
+_OPTIMIZE_MASK: Final = r"(?i)optimize\W*?[=(]\W*?(-?(?:0x[0-9a-f]+|\d+))"
+_ABOUT_LAST_STATEMENT: Final = re.compile(r"\b(?:last_insert_rowid|changes)\s*\(", re.IGNORECASE)
+DEFAULT_MASK: Final = 0xFFFE  # of PRAGMA optimize
 EVERYTHING: Final = "*"
 
 
@@ -36,6 +39,7 @@ class StatementInfo:
 
     sql: str
     kind: StatementKind
+    word: str  # the main keyword in upper case. For WITH … INSERT it is INSERT
     has_select: bool  # it names a second table: see _has_second_table()
     adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
     reads: set[str] = field(default_factory=set)
@@ -53,6 +57,11 @@ class StatementInfo:
     may_be_large: bool = False  # see large_statements.may_be_large()
     has_null: bool = False  # it contains NULL or DEFAULT
     joins: bool = False  # it is a query with a join or a subquery
+    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in lower case
+    has_references: bool = False  # it defines a foreign key
+    asks_about_last_statement: bool = False  # it calls changes() or last_insert_rowid()
+    vacuums: str = ""  # "INTO" for a VACUUM that makes a copy, and otherwise the word after VACUUM, such as "TEMP"
+    optimize_mask: int = DEFAULT_MASK  # the argument of PRAGMA optimize
 
     def may_omit(self, column: str, parameters: Any) -> bool:
         """Return whether an INSERT may leave the value of this column to SQLite."""
@@ -93,9 +102,12 @@ def describe(sql: str) -> StatementInfo:
         )
     has_second_table = _has_second_table(words, verb)
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
+    names_savepoint = kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
+    mask = re.search(_OPTIMIZE_MASK, sql) if kind is StatementKind.MAINTENANCE else None
     return StatementInfo(
         sql,
         kind,
+        word,
         has_select=has_second_table,
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is StatementKind.WRITE else "",
@@ -107,6 +119,11 @@ def describe(sql: str) -> StatementInfo:
         joins=kind is StatementKind.READ and (has_second_table or words.has(("JOIN",))),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
         sets_temp_store=word == "PRAGMA" and bool(re.search(r"(?is)temp_store.*[=(]", without_comments(sql, tokens))),
+        savepoint=next(each.text for each in reversed(tokens) if each.text != ";").lower() if names_savepoint else "",
+        has_references=kind is not StatementKind.WRITE and words.has(("REFERENCES",)),
+        asks_about_last_statement=bool(_ABOUT_LAST_STATEMENT.search(sql)),
+        vacuums=("INTO" if words.has(("INTO",)) else words[1]) if word == "VACUUM" else "",
+        optimize_mask=int(mask[1], 16 if "x" in mask[1].lower() else 10) if mask else DEFAULT_MASK,
     )
 
 
@@ -119,8 +136,3 @@ def _has_second_table(words: Words, verb: int) -> bool:
     if words[verb] == "UPDATE" and words.has(("FROM",)):
         return True
     return any(words[position] == "IN" and words[position + 1] != "(" for position in range(len(words)))
-
-
-def savepoint_name(sql: str) -> str:
-    """Return the name in a SAVEPOINT, RELEASE or ROLLBACK TO statement."""
-    return next(token.text for token in reversed(sqlite_tokens(sql)) if token.text != ";").lower()

@@ -34,6 +34,7 @@ from raftlog.backends.sqlite3.read_set import ReadSet
 from raftlog.backends.sqlite3.rolled_back import RolledBackTransaction
 from raftlog.backends.sqlite3.row_locks import RowLocks
 from raftlog.backends.sqlite3.savepoints import Savepoints
+from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
@@ -154,7 +155,7 @@ class Transaction(RolledBackTransaction):
         self.state = State.OPEN
         self.savepoints.recreate()
 
-    def before_statement(self, sql: str = "", *, is_commit: bool = False) -> None:
+    def before_statement(self, info: StatementInfo | None = None, *, is_commit: bool = False) -> None:
         """Raise WriteLockLost if the lock has been lost, and resume the transaction if it is paused."""
         self.pausing.before_statement()
         if self.cluster.held is not None:
@@ -168,8 +169,8 @@ class Transaction(RolledBackTransaction):
             if self.pausing.is_slow and not is_commit:
                 self._wait(self.cluster.take)
             self.pausing.resume()
-        if self.pausing.has_resumed:
-            self.pausing.check_unnoticed(sql)
+        if self.pausing.has_resumed and info is not None:
+            self.pausing.check_unnoticed(info)
 
     def after_pragma(self) -> None:
         with self.internal():

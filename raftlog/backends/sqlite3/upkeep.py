@@ -7,7 +7,6 @@ the same entry. The connection's lock is held throughout. Rule: upkeep.
 from __future__ import annotations
 
 import logging
-import re
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -17,6 +16,7 @@ from typing import Any, Final
 
 from raftlog.backends.sqlite3.connection import GuardedCursor
 from raftlog.backends.sqlite3.entry import read_statistics
+from raftlog.backends.sqlite3.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
@@ -27,7 +27,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, staleness
-from raftlog.state_machine.tokens import Words, sqlite_tokens
+from raftlog.state_machine.tokens import sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 from raftlog.state_machine.transactions.write_set import Statistics
 
@@ -39,41 +39,40 @@ SAMPLE_ROWS: Final = 1_000  # of each index
 CHECK_STEPS: Final = 50_000  # SQLite virtual machine steps between two looks at the clock
 OPTIMIZE_WAIT: Final = 0.5  # seconds that PRAGMA optimize waits for the host's write lock
 OPTIMIZE_PAUSE: Final = 60.0  # seconds in which it does nothing in this process after it has failed
-DEFAULT_MASK, ONLY_LIST = 0xFFFE, 1  # arguments of PRAGMA optimize
+ONLY_LIST: Final = 1  # a bit in the argument of PRAGMA optimize
 
 _optimizes_from = -inf  # monotonic seconds; any thread may set it
 
 
-def run(transaction: Transaction, alias: str, cursor: GuardedCursor, sql: str, parameters: Any, in_node: bool) -> None:
+def run(
+    transaction: Transaction, alias: str, cursor: GuardedCursor, info: StatementInfo, parameters: Any, in_node: bool
+) -> None:
     """Run a statement of Kind.MAINTENANCE. `in_node` is true on the node's own connection, which cannot propose."""
-    tokens = sqlite_tokens(sql)
-    words, is_alone = Words(tokens), transaction.state is State.IDLE
+    sql, is_alone = info.sql, transaction.state is State.IDLE
     transaction.raise_if_dead()
     transaction.read_ahead()
     transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")  # notices a change of the schema
-    if words[0] == "PRAGMA":
-        given = re.search(r"(?i)optimize\W*?[=(]\W*?(-?(?:0x[0-9a-f]+|\d+))", sql)
-        mask = DEFAULT_MASK if given is None else int(given[1], 16 if "x" in given[1].lower() else 10)
-        if mask & ONLY_LIST:
+    if info.word == "PRAGMA":
+        if info.optimize_mask & ONLY_LIST:
             _run_here(transaction, cursor, sql, parameters)
             return
         if not (in_node or staleness.allowed(0.0) == inf):
-            transaction.when_committed(partial(_optimize, transaction, mask))
+            transaction.when_committed(partial(_optimize, transaction, info.optimize_mask))
     elif in_node:
-        raise NotReplicable(f"{words[0]} cannot run in a command or an init_command; run it from the application")
-    elif words[0] == "ANALYZE":
+        raise NotReplicable(f"{info.word} cannot run in a command or an init_command; run it from the application")
+    elif info.word == "ANALYZE":
         if is_alone:
             transaction.wait_until_fresh(writes=True)
         transaction.when_committed(partial(_analyze, transaction, [sql]))
     elif not is_alone:
         raise sqlite3.OperationalError("cannot VACUUM from within a transaction")
-    elif words.has(("INTO",)):
+    elif info.vacuums == "INTO":
         transaction.wait_until_fresh()
         _run_here(transaction, cursor, sql, parameters)
         return
     else:
         _run_here(transaction, cursor, f"EXPLAIN {sql}", parameters)  # raises if the statement is not valid
-        if transaction.file.path and words[1] != "TEMP":
+        if transaction.file.path and info.vacuums != "TEMP":
             _vacuum(transaction, alias)
     cursor.run("", ())  # it has no result
 
