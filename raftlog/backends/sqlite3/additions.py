@@ -1,8 +1,8 @@
 """Recognizes an UPDATE that adds to integer columns, as `update(n=F("n") + 1)` generates it (rule: additions).
 
-Unless it takes the fast path (fast_addition.py), the statement runs locally like any other. Its captured rows are then
-replaced with an Addition step, which each host evaluates at the entry's position (entry.py), and the statement is left
-out of the read set. Any statement that is not recognized here keeps its captured rows.
+The statement runs locally like any other. Its captured rows are then replaced with an Addition step, which each host
+evaluates at the entry's position (entry.py), and the statement is left out of the read set. Any statement that is not
+recognized here keeps its captured rows.
 """
 
 from __future__ import annotations
@@ -15,15 +15,13 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.backends.sqlite3.capture import Capture, changed_rows, table_schema_of
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable, affinity
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.tokens import TokenKind, sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated
 from raftlog.state_machine.transactions.write_set import Addition
 
 MAX_ROWS: Final = 100  # of one statement. Every host searches for them again
 MAX_LENGTH: Final = 4_000  # of a statement's text, which is cached
-NULL: Final = -1  # this and NOW take the place of a parameter's position
-NOW: Final = -2
 
 _STATEMENT: Final = r'UPDATE "(\w+)" SET (.+?)(?: WHERE (.+))?'
 # These two apply to text in which the table's name has been removed from each column.
@@ -42,7 +40,7 @@ class Parsed(NamedTuple):
 
     table: str
     added: dict[str, tuple[int, int]]  # column -> its sign, and the position of its parameter
-    assigned: dict[str, int]  # column -> the position of its parameter
+    assigned: list[str]  # the columns that get a constant
     where: str
     first_of_where: int  # the position of its first parameter
     tested: set[str]  # the columns in `where`
@@ -55,7 +53,7 @@ class Columns(NamedTuple):
     changeable: frozenset[str] = frozenset()
     searchable: frozenset[str] = frozenset()  # the first column of the key and of each index
     indexed: frozenset[str] = frozenset()
-    affinities: dict[str, str] = {}
+    names: frozenset[str] = frozenset()
 
 
 def parse(sql: str, parameters: Any) -> Parsed | None:
@@ -83,11 +81,7 @@ def _parse(sql: str) -> Parsed | None:
     found = [test for term in terms if (test := re.fullmatch(_TEST, term))]
     if not added or len(found) < len(terms):
         return None
-    assigned = {
-        each[1]: sets.count("?", 0, each.start()) if "?" in each[0] else NOW if "(" in each[0] else NULL
-        for each in assignments
-        if each[1] not in added
-    }
+    assigned = [each[1] for each in assignments if each[1] not in added]
     searched = {test[1] for test in found if test[2] and not test[0].startswith("NOT")}
     return Parsed(table, added, assigned, where, sets.count("?"), {test[1] for test in found}, searched)
 
@@ -130,7 +124,7 @@ def _columns_of(schema: Schema, table: SQLiteTable) -> Columns:
         frozenset(table.columns) - fixed,
         frozenset([table.columns[table.key[0]], *(index[0] for index in indexes)]),
         frozenset(column for index in indexes for column in index),
-        {column: affinity(kind) for column, kind in declared.items()},
+        frozenset(declared),
     )
 
 
@@ -149,14 +143,12 @@ class Additions:
             self._known[name] = table, _columns_of(self._capture.schema, table)
         return self._known[name][1]
 
-    def step_for(self, parsed: Parsed, parameters: Sequence[Any]) -> Addition | None:
+    def _step_for(self, parsed: Parsed, parameters: Sequence[Any]) -> Addition | None:
         """Return the step without its `count` and `assigned`, or None if the table or a parameter rules it out."""
         columns = self.columns(parsed.table)
         if not columns.changeable.issuperset([*parsed.added, *parsed.assigned]):
             return None
-        if parsed.where and (
-            columns.searchable.isdisjoint(parsed.searched) or parsed.tested - columns.affinities.keys()
-        ):
+        if parsed.where and (columns.searchable.isdisjoint(parsed.searched) or parsed.tested - columns.names):
             return None
         amounts = [parameters[position] for _, position in parsed.added.values()]
         compared = list(parameters[parsed.first_of_where :])
@@ -171,7 +163,7 @@ class Additions:
         """Replace the captured changes from `start` on with an Addition, and return whether that was possible."""
         sink = self._capture.sink
         count = len(sink.changes) - start
-        if not 0 < count <= MAX_ROWS or (step := self.step_for(parsed, parameters)) is None:
+        if not 0 < count <= MAX_ROWS or (step := self._step_for(parsed, parameters)) is None:
             return False
         rows = list(changed_rows(sink.changes.between(start, start + count), sink.table_schemas))
         table, _, new = rows[0]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Any
 
 from raftlog.backends.sqlite3.proof import run_proved
@@ -23,7 +23,6 @@ from raftlog.state_machine.transactions.fragments import Parts
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
-    FAST_PATH,
     Addition,
     Deletes,
     Inserts,
@@ -170,7 +169,7 @@ class SqliteEntry(TransactionEntry):
 
     def add(self, step: Addition) -> None:
         table_schema = self.table(step.table)
-        with nullcontext() if self.write_set.flags & FAST_PATH else constraints_as_conflicts(step):
+        with constraints_as_conflicts(step):
             for old, changed, values in sums(self.cursor, table_schema, step):
                 self._update(table_schema, changed, [(old, values)])
 

@@ -22,17 +22,9 @@ from raftlog.backends.sqlite3.entry import has_row
 from raftlog.backends.sqlite3.rolled_back import has_large_values
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.state_machine.sqlite.schema import SQLiteTable, affinity
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
-from raftlog.state_machine.transactions.write_set import (
-    FAST_PATH,
-    FORMAT,
-    Inserts,
-    Step,
-    Value,
-    WriteSet,
-    encode_write_set,
-)
+from raftlog.state_machine.transactions.write_set import FAST_PATH, FORMAT, Inserts, Value, WriteSet, encode_write_set
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
@@ -84,32 +76,6 @@ def _as_number(text: str, affinity: str) -> Value:
     return int(number) if number.is_integer() else number
 
 
-def may_skip_run(transaction: Transaction, parameters: Sequence[Any]) -> bool:
-    """Return whether a statement may be proposed without running it, and if so prepare the connection."""
-    if transaction.cluster.is_settled or not transaction.in_autocommit:
-        return False
-    if has_large_values(parameters):
-        return False
-    transaction.read_ahead()  # an open result would hide the changes from the next query
-    with transaction.internal():
-        database = transaction.database
-        is_usual = database.pragma("foreign_keys") and not database.pragma("query_only")
-        return bool(is_usual and transaction.file.is_same() and database.tables_exist())
-
-
-def propose_directly(transaction: Transaction, base: int, table: tuple[str, bytes], step: Step) -> ApplyResult | None:
-    """Propose the step as an entry of its own. Returns None unless it was applied."""
-    write_set = WriteSet(FORMAT, base, FAST_PATH, [table], [step], [], [])
-    body = encode_write_set(write_set)
-    if len(body) > min(transaction.max_bytes, FRAGMENT_BYTES):
-        return None
-    try:
-        result = transaction.apply_result_of(write_set, body)
-    finally:
-        transaction.cluster.release()  # it has queued for the lock if another transaction held that
-    return result if result.kind is ApplyStatus.APPLIED else None
-
-
 class KnownTable(NamedTuple):
     """A table in which SQLite stores new rows exactly as given."""
 
@@ -140,7 +106,7 @@ class FastInsert:
         if insert is None or sql != insert.sql or len(parameters) != insert.row_count * len(insert.columns):
             return None
         self.announced = None
-        if not may_skip_run(transaction, parameters):
+        if not self._may_skip_run(parameters):
             return None
         with transaction.internal():
             # Read the index first, so that any schema change that is missed here has a higher index.
@@ -153,9 +119,35 @@ class FastInsert:
                 images = [self._image(known, dict(zip(insert.columns, row, strict=True))) for row in rows]
             except Uncertain:
                 return None
-        table = (known.table_schema.name, known.table_schema.digest)
-        result = propose_directly(transaction, base, table, Inserts(0, images))
-        return result and list(range(result.first_key, result.first_key + len(images)))
+        return self._propose(base, known.table_schema, images)
+
+    def _may_skip_run(self, parameters: Sequence[Any]) -> bool:
+        """Return whether the statement may be proposed without running it, and if so prepare the connection."""
+        transaction = self._transaction
+        if transaction.cluster.is_settled or not transaction.in_autocommit:
+            return False
+        if has_large_values(parameters):
+            return False
+        transaction.read_ahead()  # an open result would hide the changes from the next query
+        with transaction.internal():
+            database = transaction.database
+            is_usual = database.pragma("foreign_keys") and not database.pragma("query_only")
+            return bool(is_usual and transaction.file.is_same() and database.tables_exist())
+
+    def _propose(self, base: int, table: SQLiteTable, images: list[list[Any]]) -> list[int] | None:
+        """Propose the rows as an entry of their own. Returns their keys, or None unless the entry was applied."""
+        transaction = self._transaction
+        write_set = WriteSet(FORMAT, base, FAST_PATH, [(table.name, table.digest)], [Inserts(0, images)], [], [])
+        body = encode_write_set(write_set)
+        if len(body) > min(transaction.max_bytes, FRAGMENT_BYTES):
+            return None
+        try:
+            result = transaction.apply_result_of(write_set, body)
+        finally:
+            transaction.cluster.release()  # it has queued for the lock if another transaction held that
+        if result.kind is not ApplyStatus.APPLIED:
+            return None
+        return list(range(result.first_key, result.first_key + len(images)))
 
     def _image(self, known: KnownTable, row: dict[str, Any]) -> list[Any]:
         """Return the row as SQLite would store it, without a key. Raises Uncertain."""

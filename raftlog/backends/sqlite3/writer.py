@@ -19,7 +19,6 @@ from raftlog.backends import large_statements
 from raftlog.backends.sqlite3 import additions
 from raftlog.backends.sqlite3.capture import ManyRows
 from raftlog.backends.sqlite3.connection import GuardedCursor
-from raftlog.backends.sqlite3.fast_addition import propose_addition
 from raftlog.backends.sqlite3.proof import run_proved
 from raftlog.backends.sqlite3.replayable import as_replay
 from raftlog.backends.sqlite3.statement_pragmas import read_pragmas
@@ -48,10 +47,6 @@ class Writer:
         # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
         may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
         addition = additions.parse(info.sql, runs[0]) if may_add else None
-        if addition and (count := propose_addition(transaction, addition, runs[0])):
-            with transaction.internal():
-                cursor.replayed(count)
-            return
 
         def run() -> None:
             start = len(transaction.capture.sink.changes)

@@ -94,7 +94,7 @@ class BaseApplier(ABC):
                 raise RetryBatch(Mode.GUARDED) from error
             if apply_result.kind is ApplyStatus.REFUSED:
                 self.unexplained = Unexplained("", None, str(error), is_refusal=True)
-            # A row from a fast path may legitimately violate a CHECK or NOT NULL constraint.
+            # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
             elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_PATH:
                 self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:

@@ -3,11 +3,10 @@
 import random
 import sqlite3
 from contextlib import closing, nullcontext, suppress
-from unittest import mock
 
 import pytest
 from django.db import IntegrityError, models, transaction
-from django.db.models import F, Value
+from django.db.models import F
 from django.db.models.functions import Now
 
 from raftlog.client.effects import Effects
@@ -151,32 +150,6 @@ def test_a_constraint_that_fails_at_apply_is_raised_by_the_retry(cluster):
         sell(one)
     assert is_addition(cluster)
     assert_whole(cluster)
-
-
-@pytest.mark.parametrize(
-    ("values", "is_fast"),
-    [
-        ({"at": "2026-05-01T00:00Z", "shelf": 7}, True),
-        ({"at": None}, True),
-        ({"at": Now()}, False),
-        ({"rank": F("rank") + Value(2**63 - 1), "shelf": F("shelf") + Value(2**63 - 1)}, False),  # gives a float
-    ],
-)
-def test_outside_a_transaction_a_predictable_addition_does_not_take_the_hosts_write_lock(cluster, values, is_fast):
-    host = cluster.hosts[0]
-    write_lock = host.connection.local_transaction.write_lock
-    with mock.patch.object(write_lock, "take", wraps=write_lock.take) as take:
-        assert tallies(host, shelf=1).update(sold=F("sold") + 1, **values) == 2
-    assert take.called != is_fast
-    assert_whole(cluster)
-
-
-def test_a_constraint_that_the_fast_path_did_not_check_is_not_taken_for_divergence(cluster):
-    host = cluster.hosts[0]
-    with pytest.raises(IntegrityError, match=r"^CHECK constraint failed: stock$"):
-        sell(host, 3)
-    assert is_addition(cluster)
-    assert host.applier.unexplained is None
 
 
 def test_a_paused_transaction_redoes_its_additions_on_the_newer_rows(cluster):
