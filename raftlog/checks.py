@@ -185,8 +185,7 @@ def check_database(settings: Settings) -> Iterator[CheckMessage]:
     if not options["AUTOCOMMIT"]:
         message = f"DATABASES[{alias!r}]['AUTOCOMMIT'] is False, so every proposal is made inside a transaction."
         yield error("E014", message, "Remove the option. A proposal inside an open transaction would wait for itself.")
-    # With a raftlog ENGINE, this option is only a problem in a project that has commands.
-    if options["ATOMIC_REQUESTS"] and (not _has_raftlog_engine(alias) or registry.known()):
+    if options["ATOMIC_REQUESTS"] and registry.known():
         message = f"DATABASES[{alias!r}]['ATOMIC_REQUESTS'] is on, so a view cannot propose a command."
         yield warning(
             "W003", message, "Turn it off, or mark the views that propose with @transaction.non_atomic_requests."
@@ -213,7 +212,7 @@ def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_engine(settings: Settings) -> Iterator[CheckMessage]:
-    """W004, W016, E015: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
+    """E015, E024, W016: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
     replicated = settings.database
     for alias in connections.settings:
         if is_second_alias(alias, replicated):
@@ -229,14 +228,12 @@ def check_engine(settings: Settings) -> Iterator[CheckMessage]:
                 "HOST and PORT. Otherwise give it a stock ENGINE, or set RAFTLOG['DATABASE'] to it."
             )
             yield error("E015", message, hint)
-    if replicated in connections.settings and not _has_raftlog_engine(replicated) and len(settings.members) > 1:
+    if replicated in connections.settings and not _has_raftlog_engine(replicated):
         connection = connections[replicated]
-        message = (
-            f"DATABASES[{replicated!r}] has ENGINE {connection.settings_dict['ENGINE']}, so only commands are "
-            "replicated. Any other write changes only this host."
-        )
-        ours = ENGINES.get(connection.settings_dict["ENGINE"], ENGINES["django.db.backends.sqlite3"])
-        yield warning("W004", message, f"Set its ENGINE to {ours!r}, or silence raftlog.W004 if only commands write.")
+        engine, backend = connection.settings_dict["ENGINE"], connection.vendor.replace("sqlite", "sqlite3")
+        ours = ENGINES.get(engine) or ENGINES.get(f"django.db.backends.{backend}", "raftlog.backends.sqlite3")
+        message = f"DATABASES[{replicated!r}] has the ENGINE {engine}, which cannot be replicated."
+        yield error("E024", message, f"Set its ENGINE to {ours!r}.")
 
 
 @check(raftlog_engine=True)

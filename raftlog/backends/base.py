@@ -26,7 +26,6 @@ ISOLATION_LEVELS: Final = ("serializable", "snapshot")
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
 
-    captures = True
     apply_port_class: Any  # the vendor's ApplyPort
 
     def __init_subclass__(cls) -> None:

@@ -34,7 +34,7 @@ def is_test_database(alias: str) -> bool:
 def refuse_node() -> NoReturn:
     raise NodeOffLimits(
         "A test process cannot use this host's node, because that would change the real database. Write from a test "
-        "that has database access. With one of Django's own engines, use raft_inline or RaftInlineTestCase."
+        "that has database access."
     )
 
 

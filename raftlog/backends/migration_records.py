@@ -16,12 +16,12 @@ from django.db.migrations import Migration
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 
-from raftlog.state_machine.port import port_of
+from raftlog.state_machine.port import BackendPort
 
 
 def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
     """Receiver of pre_migrate. The plan contains the same objects that `migrate` is about to run."""
-    if not port_of(connections[using]).captures:
+    if not isinstance(connections[using], BackendPort):
         return
     for migration, _ in plan or ():
         if migration.atomic:

@@ -12,7 +12,6 @@ import contextlib
 from typing import Final, NamedTuple
 
 from django.db import Error as DjangoDatabaseError
-from django.db import connections
 from django.db.migrations.recorder import MigrationRecorder
 
 from raftlog.backup.elsewhere import Member, changed_by_others, count_missing, find_member
@@ -25,7 +24,6 @@ from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
 from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, look
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.metadata.position import check_position
-from raftlog.state_machine.port import port_of
 from raftlog.storage import Storage
 from raftlog.storage.raft_log import load_raft_log
 
@@ -51,8 +49,6 @@ def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -
         found = _look(alias)
         if not found.tables:
             return Loss()
-        if not port_of(connections[alias]).captures:
-            return _all(alias, found.tables, "rows written through the stock backend exist only on this host")
         if not found.applied_index:
             return _all(alias, found.tables, "they are not in any log")
         if storage is None and _is_only_member(settings):
@@ -78,8 +74,6 @@ def rows_that_no_member_has(settings: Settings) -> Loss:
         member = find_member(settings)
         if member is None:
             return _all(alias, found.tables, "no other member can be reached to check for them")
-        if not port_of(connections[alias]).captures:
-            return _all(alias, found.tables, "rows written through the stock backend exist only on this host")
         if found.applied_index and member.holds(found):
             return _changed(settings, member, found)
         return _missing(alias, member, found.tables)

@@ -5,14 +5,13 @@ A restore installs the database, moves the old directory aside, and creates a ne
 
 from __future__ import annotations
 
-from django.db import DatabaseError, connections
+from django.db import DatabaseError
 
 from raftlog.backup.elsewhere import changed_by_others
 from raftlog.conf import Settings
 from raftlog.exceptions import StorageError
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.unreplicated import look
-from raftlog.state_machine.port import port_of
 from raftlog.storage.data_directory import load_metadata
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -24,7 +23,7 @@ def is_installed(settings: Settings, header: SnapshotHeader) -> bool:
         found = look(alias)
         if found.position() != (header.cluster_id, header.index, header.term):
             return False
-        return port_of(connections[alias]).captures and not changed_by_others(alias, found.tables)
+        return not changed_by_others(alias, found.tables)
     except DatabaseError:
         return False
 

@@ -229,7 +229,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         self._without_feed_since = self._without_feed_since or now
         text = (
             f"DATABASES[{self.settings.database!r}] has no change feed: its node runs with "
-            'RAFTLOG["CHANGE_FEED_ENTRIES"] = 0 or a stock Django ENGINE, or was not restarted after an upgrade. '
+            'RAFTLOG["CHANGE_FEED_ENTRIES"] = 0, or was not restarted after an upgrade. '
             "Check the settings and restart the node"
         )
         if self._timeout == 0 or now - self._without_feed_since > PATIENCE:

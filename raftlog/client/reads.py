@@ -136,13 +136,13 @@ class Barrier:
 
     @forks.using_node
     def _wait(self) -> None:
-        alias, deadline = propose.limits().alias, clock.monotonic() + self._timeout
+        alias = propose.limits().alias
         refuse_inside_transaction(alias, self._name)
         if applies_inline(alias):
             return
         rounds = current_rounds()
         try:
-            self._see(alias, rounds.confirm(self._seconds, self._timeout), deadline)
+            self._see(alias, rounds.confirm(self._seconds, self._timeout))
         except ReadNotConfirmed as error:
             if not self._seconds:
                 raise
@@ -152,25 +152,23 @@ class Barrier:
         """Like _wait(), but without blocking the thread that all synchronous code shares while the leader answers."""
         if self._seconds == math.inf:
             return
-        alias, deadline = propose.limits().alias, clock.monotonic() + self._timeout
+        alias = propose.limits().alias
         await sync_to_async(refuse_inside_transaction)(alias, self._name)
         if applies_inline(alias):
             return
         rounds = await asyncio.to_thread(current_rounds)
         try:
             confirmed = rounds.recent(self._seconds, self._timeout) or await rounds.wait_async(self._timeout)
-            await sync_to_async(self._see)(alias, confirmed, deadline)
+            await sync_to_async(self._see)(alias, confirmed)
         except ReadNotConfirmed as error:
             if not self._seconds:
                 raise
             raise rounds.too_stale(self._seconds, error) from error
 
-    def _see(self, alias: str, confirmed: Confirmed, deadline: float) -> None:
+    def _see(self, alias: str, confirmed: Confirmed) -> None:
         """Make this thread's connection see the confirmed state."""
         port = port_of(connections[alias])
-        if not port.captures:  # an unfinished query may pin an older snapshot
-            see(alias, confirmed.up_to, deadline, self._name)
-        elif self._seconds:
+        if self._seconds:
             port.fetch_open_results()
         else:
             port.reads_confirmed(confirmed.as_of)
@@ -214,7 +212,7 @@ def linearizable(function: Function | None = None, *, timeout: float | None = No
     ```
 
     Requests, tasks and transactions start this way by default. Use it in the middle of such work, in an endless loop,
-    on a site that sets `RAFTLOG["MAX_STALENESS"]`, or with one of Django's own engines.
+    or on a site that sets `RAFTLOG["MAX_STALENESS"]`.
 
     Args:
         function: The function or coroutine function to decorate.

@@ -22,7 +22,7 @@ from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
 from raftlog.runtime import clock
-from raftlog.state_machine.port import port_of
+from raftlog.state_machine.port import BackendPort
 from raftlog.state_machine.questions import is_inside_transaction
 from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
 
@@ -95,7 +95,7 @@ def run_with_retries(work: Callable[[], Result], contention: Contention) -> Resu
 def refuse_inside_atomic(name: str) -> None:
     """Raise TransactionManagementError if a replicated database has an open transaction."""
     for connection in connections.all(initialized_only=True):
-        if port_of(connection).captures and is_inside_transaction(connection):
+        if isinstance(connection, BackendPort) and is_inside_transaction(connection):
             raise TransactionManagementError(
                 f"{name} retries on conflict, so it cannot be called inside atomic() on {connection.alias!r}. Call it "
                 "outside, or decorate the function that opens the transaction"
@@ -115,7 +115,7 @@ def writes_watched(work: Effects) -> Iterator[None]:
     watched = [
         connection.execute_wrappers
         for connection in connections.all()
-        if _watch not in connection.execute_wrappers and (work.can_retry or not port_of(connection).captures)
+        if _watch not in connection.execute_wrappers and (work.can_retry or not isinstance(connection, BackendPort))
     ]
     for wrappers in watched:
         wrappers.append(_watch)
@@ -133,11 +133,12 @@ def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, conte
     conflict does not roll it back, so open transactions first take the locks that prevent their conflicts.
     """
     connection, work = context["connection"], effects.current()
-    is_replicated = port_of(connection).captures
+    is_replicated = isinstance(connection, BackendPort)
     if work is not None and (not is_replicated or effects.to_retry()) and may_write(sql, connection.vendor):
         effects.restart_if_conflicted()
         for each in connections.all(initialized_only=True) if work.can_retry else ():
-            port_of(each).rule_out_conflicts()
+            if isinstance(each, BackendPort):
+                each.rule_out_conflicts()
         work.note_final_effect()
     return execute(sql, params, many, context)
 

@@ -150,9 +150,8 @@ def columns_of(alias: str) -> Iterator[ColumnsOf]:
     errors = connections[alias].Database.Error, DatabaseError  # type: ignore[attr-defined]
     with contextlib.ExitStack() as stack:
         reader = None
-        if (port := port_of(connections[alias])).captures:
-            with contextlib.suppress(*errors):
-                reader = stack.enter_context(contextlib.closing(port.table_reader()))
+        with contextlib.suppress(*errors):
+            reader = stack.enter_context(contextlib.closing(port_of(connections[alias]).table_reader()))
 
         @cache
         def find(table: str, digest: bytes) -> Columns | None:

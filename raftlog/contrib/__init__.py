@@ -27,8 +27,8 @@ def require_app(package: str) -> None:
 def require_tables(label: str) -> None:
     """Raise NotMigrated if this host's database lacks any table of the app with this label.
 
-    Call this wherever a command may be the first use of the tables, because with a stock Django ENGINE a command on a
-    missing table stalls every node. Nothing is checked in an open transaction, where a proposal is rejected anyway.
+    Call this wherever a command may be the first use of the tables, so that the error names the remedy and nothing is
+    proposed. Nothing is checked in an open transaction, where a proposal is rejected anyway.
     """
     model = next(apps.get_app_config(label).get_models())
     connection = connections[router.db_for_write(model)]

@@ -14,7 +14,7 @@ import logging
 import threading
 from collections import Counter
 from collections.abc import Callable
-from contextlib import closing, nullcontext, suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -138,18 +138,12 @@ class Comparison(Component):
         return answer_results(self._watch.history, arguments["index"])
 
     def _answer_from_tables(self, name: str, arguments: dict[str, Any]) -> Any:
-        reader = self.open_reader()
-        if reader is None:
-            raise RaftlogError(
-                f"{self._node_id} does not use a raftlog ENGINE, so its rows cannot be compared. "
-                "Set its ENGINE to one from raftlog.backends"
-            )
-        with closing(reader):
+        with closing(self.open_reader()) as reader:
             return ANSWERS[name](reader, arguments)
 
-    def open_reader(self) -> TableReader | None:
-        """Open a table reader, or return None if the database uses a stock Django ENGINE."""
-        reader: TableReader | None = port_of(connections[self._machine.alias]).table_reader()
+    def open_reader(self) -> TableReader:
+        """Open a table reader, which has its own connection."""
+        reader: TableReader = port_of(connections[self._machine.alias]).table_reader()
         return reader
 
     # The compare thread
@@ -176,7 +170,7 @@ class Comparison(Component):
         """Run one round: decide the held or unconfirmed entry if there is one, and otherwise check each peer."""
         history = self._watch.history
         if (held := self._watch.held) is not None:
-            (self._judge_held if self._machine.captures else self._judge_without_hashes)(history, held)
+            self._judge_held(history, held)
             return
         if index := self._watch.unconfirmed:
             self._judge(history, index, self._ask_all(index))
@@ -218,16 +212,6 @@ class Comparison(Component):
         if len(passed) > len(voters) // 2 and any(answer["at"] is None for answer in passed):
             reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
             watch.want_snapshot(history, held.index, f"{reason}: this host will fetch a snapshot from a peer")
-
-    def _judge_without_hashes(self, history: History, held: Held) -> None:
-        """With a stock ENGINE, a host that applied the entry would go unnoticed, so it must fail on every voter."""
-        answers = self._ask_all(held.index)
-        others = self._service.state.raft.configuration.all_voters - {self._node_id}
-        if missing := sorted(peer for peer in others if not answers.get(peer, {}).get("failed")):
-            self.undecided = f"entry {held.index} fails on {self._node_id}, and is not known to fail on {missing}"
-        else:
-            self._watch.settle(held.index)
-            self._note_failure(held, [])
 
     def _note_failure(self, held: Held, silent: list[str]) -> None:
         """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged it."""
@@ -313,7 +297,6 @@ class Comparison(Component):
             return
         history, index, peer = self._overruled
         reader = self.open_reader()
-        assert reader is not None, "only raftlog's engines have running hashes that can differ"
         try:
             with closing(reader):
                 ask = partial(self._ask_peer, peer)
@@ -376,8 +359,7 @@ class Comparison(Component):
 
     def _diagnose(self, name: Callable[[Diagnoser], Divergence]) -> Divergence:
         try:
-            reader = self.open_reader()
-            with closing(reader) if reader is not None else nullcontext():
+            with closing(self.open_reader()) as reader:
                 return name(self._diagnoser(reader))
         except self.driver_error as error:
             self.log_unreadable("the rows that differ cannot be read", error)

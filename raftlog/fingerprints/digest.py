@@ -174,7 +174,7 @@ class Digests(Component):
         self,
         node_id: str,
         on_death: Callable[[str, BaseException], None],
-        open_reader: Callable[[], TableReader | None],
+        open_reader: Callable[[], TableReader],
         standing: Callable[[], str],
     ) -> None:
         super().__init__(node_id, on_death)
@@ -207,10 +207,6 @@ class Digests(Component):
     def _prepare(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """{"digest": a random name, "tables": [] for all}."""
         reader = self._open_reader()
-        if reader is None:
-            raise RaftlogError(
-                "this node does not use a raftlog ENGINE, so its rows cannot be hashed: use one from raftlog.backends"
-            )
         with self._lock:
             if self._digest is not None:
                 self._digest.ended.set()

@@ -107,15 +107,14 @@ class Scanner(Component):
         changed_at = 0 if tables else self._watch.take_changed_at()
         pause, history = pausing(self.stopping, rest, MAX_REST), self._watch.history
         try:
-            if (reader := self._comparison.open_reader()) is not None:
-                with closing(reader):
-                    for table, index, found in remainders(reader, pause, tables):
-                        if history is not self._watch.history and not before_snapshot:
-                            return False  # the database was replaced
-                        self._judge(table, changed_at or index, found)
-                    if rest == REST_ROUTINE and not tables:
-                        with reader.snapshot() as snapshot:
-                            self._stale = snapshot.stale_indexes(pause)
+            with closing(self._comparison.open_reader()) as reader:
+                for table, index, found in remainders(reader, pause, tables):
+                    if history is not self._watch.history and not before_snapshot:
+                        return False  # the database was replaced
+                    self._judge(table, changed_at or index, found)
+                if rest == REST_ROUTINE and not tables:
+                    with reader.snapshot() as snapshot:
+                        self._stale = snapshot.stale_indexes(pause)
         except ScanEnded:
             return False
         except self._comparison.driver_error as error:

@@ -32,7 +32,7 @@ from raftlog.state_machine.batch import Entry, Run, after_commit
 from raftlog.state_machine.commands import call, queued
 from raftlog.state_machine.commands.context import CommandContext, applying
 from raftlog.state_machine.commands.registry import Registry, registry
-from raftlog.state_machine.connection import INCOMPLETE_CHANGES, refuse_in_commands
+from raftlog.state_machine.connection import INCOMPLETE_CHANGES, refuse_close_in_commands
 from raftlog.state_machine.failures import Blame, blame, encode_failure, lacks_schema
 from raftlog.state_machine.metadata.applied import Applied
 from raftlog.state_machine.metadata.sessions import Result
@@ -123,7 +123,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
 
     def function() -> Result:
         for owner in (connection, connection.connection):  # a lost connection would have it run again forever
-            refuse_in_commands(owner, "close")
+            refuse_close_in_commands(owner)
         applying.command = context
         try:
             result = call.run(connection.alias, command, context, body)

@@ -20,7 +20,6 @@ from django.db import connections
 from raftlog.cluster.ask import ask
 from raftlog.cluster.reach import MAX_TIMEOUT, in_parallel
 from raftlog.conf import Settings, parse_address
-from raftlog.state_machine.port import port_of
 
 DESCRIBE: Final = "describe_database_server"
 TRY: Final = "try_database_servers"
@@ -37,8 +36,7 @@ _QUERY: Final = f"SELECT {_IDENTITY}, current_database(), session_user, " + ", "
 
 
 def is_needed(settings: Settings, members: Mapping[str, str]) -> bool:
-    connection = connections[settings.database]
-    return len(members) > 1 and connection.vendor == "postgresql" and port_of(connection).captures
+    return len(members) > 1 and connections[settings.database].vendor == "postgresql"
 
 
 def describe(settings: Settings, timeout: float) -> Found:

@@ -376,8 +376,7 @@ class Node:
             from raftlog.node.index_builder import IndexBuilder
 
             yield IndexBuilder(settings, service, self._peers.ask)
-            if machine.captures:
-                yield from self._primary_components(service, machine)
+            yield from self._primary_components(service, machine)
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )

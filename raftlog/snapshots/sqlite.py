@@ -48,7 +48,6 @@ from raftlog.storage.access import make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
 BUSY_TIMEOUT_MS: Final = 60_000
-LARGE_WAL: Final = 64 << 20  # bytes
 READERS_TIMEOUT_MS: Final = 2_000  # how long a vacuum waits for readers of the old pages before it returns
 PROGRESS_STEPS: Final = 20_000  # SQLite virtual machine steps between reports of progress
 
@@ -185,16 +184,12 @@ def make_durable(alias: str) -> int:
         if name.startswith("file:"):
             return int(index)
         # Sync the WAL first. Its pages are part of the database even if a reader blocks the checkpoint below.
-        mode = "PASSIVE"
         if (wal := Path(f"{name}-wal")).exists():
             make_durable_file(wal)
-            # With raftlog's ENGINE, the apply thread truncates a large WAL (TransactionPort.release_space()).
-            if wal.stat().st_size > LARGE_WAL and not port_of(connections[alias]).captures:
-                mode = "TRUNCATE"
         connection.execute("PRAGMA busy_timeout = 0")
         # A checkpoint syncs the WAL and then the database. This code must not open the database file to sync it:
         # closing the descriptor would drop the locks of all connections of this process (POSIX).
-        connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
+        connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         return int(index)
 
 

@@ -18,7 +18,6 @@ from django.db import connections
 
 from raftlog.conf import Settings
 from raftlog.exceptions import DatabaseNotAdopted, StorageError
-from raftlog.state_machine.port import port_of
 from raftlog.state_machine.sqlite_connection import connect
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL, quoted
 from raftlog.storage import open_for_reading
@@ -78,12 +77,9 @@ def describe_rows(tables: int, rows: int) -> str:
 
 
 def refuse_unreplicated(settings: Settings) -> None:
-    """Raises DatabaseNotAdopted if the database has tables of the project, and no log was ever applied to it.
-
-    Such tables are allowed with a stock Django ENGINE, because each host then creates its own tables.
-    """
+    """Raises DatabaseNotAdopted if the database has tables of the project, and no log was ever applied to it."""
     alias = settings.database
-    if settings.state_machine != "database" or not port_of(connections[alias]).captures:
+    if settings.state_machine != "database":
         return
     found = look(alias)
     if not found.tables or found.applied_index:

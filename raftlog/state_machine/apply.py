@@ -43,7 +43,7 @@ from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.registry import Registry, registry
 from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.dispatch import REBUILD_ADVICE, Dispatcher, Rejection
-from raftlog.state_machine.failures import is_deadlock, is_infrastructure, is_refusal, lacks_schema
+from raftlog.state_machine.failures import is_deadlock, is_infrastructure, is_refusal
 from raftlog.state_machine.held import Held, Watch
 from raftlog.state_machine.metadata.applied import NOT_ALONE, Applied, read_applied
 from raftlog.state_machine.metadata.changes import FeedWriter
@@ -115,8 +115,6 @@ class DatabaseStateMachine:
         with port.applying():
             ensure_tables(self.alias)
             applied, diverged = read_applied(connection), read_diverged(connection)
-            if not port.captures:
-                self.feed.bound = 0
             self.feed.begin(connection, applied.index)
             with read_sessions(connection) as sessions:
                 self.session_count = sessions.count()
@@ -132,11 +130,6 @@ class DatabaseStateMachine:
     def feature_version(self) -> int:
         """The cluster's feature version as of `last_applied`. Thread-safe."""
         return self._applied.feature_version
-
-    @property
-    def captures(self) -> bool:
-        """Whether ENGINE is one of raftlog's. Otherwise there is no running hash. Thread-safe."""
-        return port_of(connections[self.alias]).captures
 
     def waits_for(self) -> str:
         """Describe the program that blocks this thread's writes, or return "" if there is none. Thread-safe."""
@@ -257,8 +250,6 @@ class DatabaseStateMachine:
                 raise RetryBatch(mode) from error
             if not isinstance(error, IntegrityError) and not is_refusal(error):
                 raise
-            if lacks_schema(error) and not database.port.captures:
-                raise  # each host runs its own migrations, so this one may still catch up
             # The database rejected the whole transaction, for example at commit. Find the entry that caused it.
             is_certain = isinstance(error, IntegrityError) and bool(self._committing or error is database.failure)
             self._committing = None

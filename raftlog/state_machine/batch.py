@@ -29,7 +29,7 @@ from raftlog.state_machine.metadata.changes import EntryChanges, FeedWriter, Gro
 from raftlog.state_machine.metadata.running_hash import Link
 from raftlog.state_machine.metadata.sessions import Result, Sessions
 from raftlog.state_machine.port import Mode, RetryBatch
-from raftlog.state_machine.transactions.fingerprint import EMPTY, Unhashed
+from raftlog.state_machine.transactions.fingerprint import Unhashed
 
 logger = logging.getLogger("raftlog.apply")
 
@@ -98,13 +98,9 @@ class Run:
         self.running_hash = running_hash.extend(self.running_hash, entry.index, result.status, essence, differences)
         self.links.append(Link(entry.index, self.running_hash, differences, result.status != APPLIED))
 
-    def passed(self, entry: Entry, *, keeps_hash: bool) -> None:
-        """Advance past `entry`. Unless `keeps_hash`, its changes weren't captured, so the running hash restarts."""
+    def passed(self, entry: Entry) -> None:
+        """Advance past `entry`."""
         since = self.applied.fingerprint_since
-        if not keeps_hash:
-            self.running_hash, since = EMPTY, entry.index
-            has_failed = bool(self.links) and self.links[-1].index == entry.index and self.links[-1].has_failed
-            self.links.append(Link(entry.index, EMPTY, b"", has_failed))
         cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
         position, version = (entry.index, entry.term, entry.log_time), self.applied.feature_version
         self.applied = Applied(cluster_id, *position, self.running_hash, since, sessions, version)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from sqlite3 import SQLITE_DENY, SQLITE_TRANSACTION
 from typing import Any, Final
 
 from django.db import IntegrityError, connections, transaction
@@ -22,7 +20,6 @@ from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.metadata.applied import Applied, read_applied
 from raftlog.state_machine.metadata.tables import has_tables
 from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort, port_of
-from raftlog.state_machine.tokens import Words, postgresql_statements, postgresql_tokens
 from raftlog.state_machine.transactions.certify import ApplyResult
 
 INCOMPLETE_CHANGES: Final = (
@@ -30,26 +27,17 @@ INCOMPLETE_CHANGES: Final = (
     "statement in atomic(), or let the error propagate"
 )
 ENDS_BATCH: Final = "a command shares its transaction with other entries: remove close(), COMMIT and ROLLBACK"
-_ENDS: Final = re.compile("ABORT|COMMIT|END|ROLLBACK")
 
 
-def _has_end(sql: str) -> bool:
-    """Whether `sql` ends PostgreSQL's transaction (rule: applied once). Most statements needn't be tokenized."""
-    parts = postgresql_statements(sql, postgresql_tokens(sql)) if _ENDS.search(sql.upper()) else ()
-    statements = (Words(postgresql_tokens(part)) for part in parts)
-    return any(_ENDS.fullmatch(words[0]) and not words.has(("TO",)) for words in statements)
-
-
-def _unless_in_command(end: Callable[[Any], None], owner: object) -> None:
+def _close_unless_in_command(connection: Any) -> None:
     if runs_command():
         raise transaction.TransactionManagementError(ENDS_BATCH)
-    end(owner)
+    type(connection).close(connection)
 
 
-def refuse_in_commands(owner: object, name: str) -> None:
-    """Make a method of this connection, which would end the transaction, raise an error if a command calls it."""
-    if hasattr(owner, "__dict__"):  # attributes can't be set on a driver class written in C
-        setattr(owner, name, partial(_unless_in_command, getattr(type(owner), name), owner))
+def refuse_close_in_commands(connection: Any) -> None:
+    """Make close(), which would end the transaction, raise an error if a command calls it."""
+    connection.close = partial(_close_unless_in_command, connection)
 
 
 class ApplyConnection:
@@ -79,16 +67,13 @@ class ApplyConnection:
         self.close()
         self.transactions = self.port.apply_port()
         self.connection.ensure_connection()
-        raw, ends = self.connection.connection, ["close"] if self.port.captures else ["close", "commit", "rollback"]
-        for owner, name in ((self.connection, "close"), *((raw, end) for end in ends)):
-            refuse_in_commands(owner, name)
+        for owner in (self.connection, self.connection.connection):
+            refuse_close_in_commands(owner)
         vars(self.connection).pop("pg_version", None)  # Django caches it across connections
         self.release = f"{self.connection.display_name} {'.'.join(map(str, self.connection.get_database_version()))}"
         if self.connection.vendor == "sqlite":
             # Take the write lock at BEGIN, because upgrading a read lock later can fail without waiting.
             self.connection.transaction_mode = "IMMEDIATE"  # type: ignore[attr-defined]
-            if not self.port.captures:  # SQLite calls this only when it prepares a statement (rule: applied once)
-                raw.set_authorizer(lambda what, *_: SQLITE_DENY if what == SQLITE_TRANSACTION and runs_command() else 0)
         with self.connection.wrap_database_errors:
             self.guard.connected()
         if not has_tables(self.connection):
@@ -186,10 +171,6 @@ class ApplyConnection:
         return hooks
 
     def _watch(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
-        if not self.port.captures and self.connection.vendor == "postgresql" and runs_command():
-            text = sql.as_string(self.connection.connection) if hasattr(sql, "as_string") else sql
-            if _has_end(text.decode(errors="replace") if isinstance(text, bytes) else text):
-                raise transaction.TransactionManagementError(ENDS_BATCH)
         try:
             return execute(sql, params, many, context)
         except DjangoDatabaseError as error:

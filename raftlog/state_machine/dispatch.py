@@ -93,7 +93,7 @@ class Dispatcher:
                     raise
                 run.cut = cut
                 return
-            run.passed(entry, keeps_hash=self._database.port.captures)
+            run.passed(entry)
 
     def _run_entry(self, entry: Entry) -> None:
         kind, run = entry.payload[0], self._run

@@ -1,7 +1,7 @@
 """The interface that raftlog requires of a database backend, beyond Django's own.
 
-TransactionPort and BackendPort implement it for Django's stock backends, which capture nothing. The backends in
-`raftlog.backends` override what they support. `port_of(connection)` returns the port of any connection.
+The backends in `raftlog.backends` derive from TransactionPort and BackendPort, and override what their database needs.
+`port_of(connection)` returns the port of the replicated database's connection.
 
 This module has no models, because backends are imported before Django's apps are loaded.
 """
@@ -11,9 +11,10 @@ from __future__ import annotations
 import contextlib
 import enum
 from contextlib import AbstractContextManager
-from typing import Any, Final
+from typing import Any
 
-from raftlog.exceptions import ApplyStopped
+from django.core.exceptions import ImproperlyConfigured
+
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.transactions.certify import ApplyResult, Unexplained
 from raftlog.state_machine.transactions.fingerprint import Unhashed
@@ -73,10 +74,7 @@ class TransactionPort:
 
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
-        raise ApplyStopped(
-            f"entry {index} is a transaction, which this database cannot apply: set its ENGINE to "
-            "raftlog.backends.sqlite3 or raftlog.backends.postgresql"
-        )
+        raise NotImplementedError
 
     def has_replayed(self) -> bool:
         """Whether the last entry ran a large statement, whose result the other hosts must confirm."""
@@ -119,16 +117,13 @@ class TransactionPort:
 class BackendPort:
     """One thread's connection to a database."""
 
-    # Whether the backend captures transactions and sends them through the log.
-    captures = False
-
     def applying(self) -> AbstractContextManager[Any]:
         """Within this context the connection applies the log, so its writes are committed locally."""
-        return contextlib.nullcontext()
+        raise NotImplementedError
 
     def apply_port(self) -> TransactionPort:
         """Like applying(), but for as long as this connection is open. Used by the apply thread."""
-        return TransactionPort()
+        raise NotImplementedError
 
     def begin_filling(self) -> None:
         """The node is about to open its database. Applications may not open a new file before end_filling()."""
@@ -167,8 +162,8 @@ class BackendPort:
         return ""
 
     def table_reader(self) -> Any:
-        """Return a fingerprints.differences.TableReader with its own connection, or None if unsupported."""
-        return None
+        """Return a fingerprints.differences.TableReader with its own connection."""
+        raise NotImplementedError
 
     def fetch_open_results(self) -> None:
         """Fetch the rest of every open result, so that the next query reads the newest state."""
@@ -184,9 +179,11 @@ class BackendPort:
         return True
 
 
-DJANGOS_OWN: Final = BackendPort()
-
-
-def port_of(connection: object) -> BackendPort:
-    """The port of `connections[alias]`."""
-    return connection if isinstance(connection, BackendPort) else DJANGOS_OWN
+def port_of(connection: Any) -> BackendPort:
+    """Return the port of `connections[alias]`. Raises ImproperlyConfigured unless it has a raftlog ENGINE."""
+    if not isinstance(connection, BackendPort):
+        raise ImproperlyConfigured(
+            f"DATABASES[{connection.alias!r}] has the ENGINE {connection.settings_dict['ENGINE']}, which cannot be "
+            "replicated. Set it to raftlog.backends.sqlite3 or raftlog.backends.postgresql"
+        )
+    return connection

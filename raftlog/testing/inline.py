@@ -1,8 +1,7 @@
 """Applies commands immediately, in the test's own transaction, without nodes or threads.
 
 Inside an `Inline` block, each proposed command runs in a savepoint on the calling thread's connection. The caller of
-propose() gets the same results and errors as with a real log. This also works with Django's stock backends, for
-projects that use only commands.
+propose() gets the same results and errors as with a real log.
 
 A test's own transaction never commits, so `CommitWatch` treats the release of an outermost savepoint as a commit.
 """
@@ -85,7 +84,8 @@ class Inline:
         self._entered = ExitStack()
 
     def __enter__(self) -> Inline:
-        if not log_for(self.alias).holds_write_lock:  # Django's own backend
+        port_of(connections[self.alias])  # raises unless the database has a raftlog ENGINE
+        if not log_for(self.alias).holds_write_lock:  # the test has made its own database
             self._entered.enter_context(log_replaced(self.alias, InlineLog()))
         self._entered.enter_context(proposing_to(self, inline=self))
         self._entered.enter_context(self._commits)
@@ -123,7 +123,7 @@ class Inline:
             times: The number of proposals or commits that fail.
 
         Raises:
-            TypeError: `failure` is any other exception, or is a conflict on a stock Django backend.
+            TypeError: `failure` is any other exception.
             ValueError: `applied` is true, but `failure` is not the OutcomeUnknown of a proposal.
         """
         made = failure if isinstance(failure, Exception) else make_failure(failure)
@@ -137,7 +137,7 @@ class Inline:
             raise ValueError(f"applied=True requires OutcomeUnknown; {type(made).__name__} means that nothing was done")
         for _ in range(times):
             if is_commit:
-                self._commits.fail_next(made)
+                self._commits.failures.append(made)
             else:
                 self._failures.append((made, applied))
 
@@ -230,7 +230,7 @@ class Inline:
         run.commands.append(context)
         hooks = connection.run_on_commit
         connection.run_on_commit, run.hooks = hooks[:hooks_before], [hook[1] for hook in hooks[hooks_before:]]
-        with connection.execute_wrapper(_refuse_rows) if port_of(connection).captures else nullcontext():
+        with connection.execute_wrapper(_refuse_rows):
             after_commit(run, lambda: True)
         connection.needs_rollback = False  # see _refuse_rows()
 
@@ -294,16 +294,6 @@ class CommitWatch:
     def __exit__(self, *_: object) -> None:
         del self._connection.commit, self._connection.savepoint_commit
         self._connection.execute_wrappers.remove(self._note)
-
-    def fail_next(self, failure: Exception) -> None:
-        """Make the next commit fail. Raises TypeError for a conflict on a backend that has no conflicts."""
-        if isinstance(failure, TransactionConflict) and not port_of(connections[self.alias]).captures:
-            engine = connections[self.alias].settings_dict["ENGINE"]
-            raise TypeError(
-                f"DATABASES[{self.alias!r}] uses the ENGINE {engine}, whose transactions never raise "
-                f"{type(failure).__name__}: use a raftlog ENGINE"
-            )
-        self.failures.append(failure)
 
     def _commit(self) -> None:
         if not is_applying():

@@ -8,7 +8,6 @@ from django.db import connections
 from django.test import override_settings
 
 from raftlog import checks
-from raftlog.state_machine import port
 from raftlog.state_machine.commands.registry import registry
 
 OURS = "raftlog.backends.sqlite3"
@@ -31,14 +30,14 @@ def options(monkeypatch):
     return options
 
 
-def test_a_stock_engine_is_warned_of_where_there_are_several_nodes(options):
+def test_a_stock_engine_is_an_error_that_names_the_engine_to_set(options):
     with override_settings(RAFTLOG=TWO_NODES):
         assert ids(checks.check_engine(None)) == []
         connections.settings["default"]["ENGINE"] = "django.db.backends.sqlite3"
         [message] = checks.check_engine(None)
-    assert message.id == "raftlog.W004"
+    assert message.id == "raftlog.E024"
     assert repr(OURS) in message.hint
-    assert ids(checks.check_engine(None)) == []  # one node
+    assert ids(checks.check_engine(None)) == ["E024"]  # one node
 
 
 def test_an_engine_of_ours_belongs_to_the_replicated_alias(options, monkeypatch):
@@ -154,7 +153,6 @@ def test_rows_that_no_log_holds_are_named_before_a_migration_meets_them(options,
         raw.execute("INSERT INTO thing VALUES (1)")
         raw.commit()
     monkeypatch.setitem(connections["default"].settings_dict, "NAME", str(database))
-    monkeypatch.setattr(port.DJANGOS_OWN, "captures", True)
     (message,) = checks.check_adopted(None, databases=["default"])
     assert "has not replicated (1 table with 1 row)" in message.msg
     assert "raft init --adopt" in message.hint

@@ -5,7 +5,7 @@ import pytest
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from tests.backends import postgresql
-from tests.state_machine.conftest import default_database, make_tables, sqlite_database
+from tests.state_machine.conftest import default_database, make_tables, migrated_sqlite
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
@@ -14,7 +14,7 @@ def replicated(request, tmp_path, django_db_blocker):
     use_log("default", InlineLog())
     with django_db_blocker.unblock():
         if request.param == "sqlite":
-            with sqlite_database(tmp_path, "raftlog.backends.sqlite3"):
+            with migrated_sqlite(tmp_path):
                 yield request.param
         else:
             with default_database(postgresql.settings(0)):

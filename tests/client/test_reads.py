@@ -4,7 +4,6 @@ The tests use one real state machine, without Raft.
 """
 
 import asyncio
-import threading
 
 import pytest
 from asgiref.sync import iscoroutinefunction
@@ -17,7 +16,6 @@ import raftlog
 from raftlog.client.command import command
 from raftlog.client.node_log import NodeLog, use_log
 from raftlog.client.read_rounds import current_rounds
-from raftlog.client.reads import applied_here
 from raftlog.client.transaction_log import InlineLog
 from raftlog.runtime import clock
 from tests.backends import postgresql
@@ -53,7 +51,6 @@ def add_note(ctx, *, text: str) -> int:
 @pytest.fixture(
     params=[
         "raftlog.backends.sqlite3",
-        "django.db.backends.sqlite3",
         "raftlog.backends.postgresql",
     ]
 )
@@ -79,20 +76,6 @@ def test_a_linearizable_block_reads_everything_committed_before_it(node):
     with raftlog.linearizable():
         assert Note.objects.get().text == "x"
     assert node.reads == 1
-
-
-@pytest.mark.parametrize("engine", ["django.db.backends.sqlite3"], indirect=True)
-def test_linearizable_waits_until_this_connection_sees_the_index(node):
-    ahead = node.machine.last_applied + 1
-    node.confirms = lambda: (ahead, "")
-    timer = threading.Timer(0.05, add_note.propose, kwargs={"text": "late"})
-    timer.start()
-    with raftlog.linearizable(timeout=10):
-        assert applied_here("default") >= ahead
-    timer.join()
-    node.confirms = lambda: (10**6, "")
-    with pytest.raises(raftlog.ReadNotConfirmed, match=r"is at entry \d+, before 1000000"):
-        raftlog.linearizable(timeout=0.01).__enter__()
 
 
 def test_linearizable_decorates_functions_and_coroutine_functions(node):
@@ -225,13 +208,6 @@ def test_max_staleness_raises_too_stale_in_a_process_without_an_answer(node):
     with pytest.raises(raftlog.TooStale, match="never to this process") as caught:
         raftlog.max_staleness(10, timeout=0.01).__enter__()
     assert caught.value.behind == float("inf")
-
-
-@pytest.mark.parametrize("engine", ["django.db.backends.sqlite3"], indirect=True)
-def test_max_staleness_raises_too_stale_if_the_node_lacks_committed_entries(node):
-    node.confirms = lambda: (10**6, "")
-    with pytest.raises(raftlog.TooStale, match="is at entry"):
-        raftlog.max_staleness(10, timeout=0.01).__enter__()
 
 
 def test_reads_inside_a_test_case_wait_for_nothing(tmp_path, django_db_blocker):

@@ -8,13 +8,13 @@ from django.db import connection
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.cluster.read_log import columns_of
-from tests.state_machine.conftest import sqlite_database
+from tests.state_machine.conftest import migrated_sqlite
 
 
 def test_following_the_log_holds_no_transaction_open(tmp_path, django_db_blocker):
     """SQLite's write-ahead log would grow for as long as `raft log --follow` runs."""
     use_log("default", InlineLog())
-    with django_db_blocker.unblock(), sqlite_database(tmp_path, "raftlog.backends.sqlite3"):
+    with django_db_blocker.unblock(), migrated_sqlite(tmp_path):
         with closing(connection.table_reader()) as reader, reader.snapshot() as snapshot:
             digest = snapshot.table_schema("warehouse_item").digest
         name = connection.settings_dict["NAME"]

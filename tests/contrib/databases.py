@@ -4,7 +4,7 @@ import pytest
 from django.db import connection, connections
 
 from raftlog.client import propose
-from raftlog.client.node_log import use_log
+from raftlog.client.node_log import NodeLog, log_replaced, use_log
 from raftlog.client.transaction_log import InlineLog
 from tests.backends import postgresql as databases
 from tests.state_machine.conftest import default_database
@@ -18,10 +18,10 @@ def make_tables(*models):
 
 
 @pytest.fixture
-def stock_file(tmp_path, django_db_blocker):
-    """Django's own backend on a file. A OneNode applies commands to it."""
-    settings = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
-    with django_db_blocker.unblock(), default_database(settings):
+def node_file(tmp_path, django_db_blocker):
+    """A file whose entries go to a node, such as a OneNode."""
+    settings = {"ENGINE": "raftlog.backends.sqlite3", "NAME": str(tmp_path / "db.sqlite3")}
+    with django_db_blocker.unblock(), log_replaced("default", NodeLog()), default_database(settings):
         yield
 
 
@@ -48,7 +48,7 @@ def postgresql(django_db_blocker):
 
 
 @pytest.fixture
-def node(stock_file, monkeypatch):
+def node(node_file, monkeypatch):
     """A node without Raft. One thread applies each proposal of this process at once."""
     monkeypatch.setattr(propose, "ANSWER_GRACE", 0.0)
     before = propose._process.factory

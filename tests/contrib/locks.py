@@ -3,7 +3,6 @@
 import contextlib
 
 import pytest
-from django.db import connection
 
 from raftlog import contrib
 from raftlog.client import propose
@@ -33,12 +32,9 @@ class LiveNode(OneNode):
 
 @contextlib.contextmanager
 def lock_tables(vendor, folder):
-    opened = sqlite_database(folder) if vendor == "sqlite" else postgresql_database()
+    opened = sqlite_database(folder, MODELS) if vendor == "sqlite" else postgresql_database(MODELS)
     contrib._find_tables.cache_clear()
     with opened:
-        with connection.schema_editor() as editor:
-            for model in MODELS:
-                editor.create_model(model)
         yield
     contrib._find_tables.cache_clear()
 

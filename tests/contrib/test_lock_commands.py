@@ -1,7 +1,7 @@
 """The commands of locks, compared with a model. Log time runs at its own speed, and jumps with a new leader."""
 
 import pytest
-from django.db import connection
+from django.db import connection, transaction
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_state_machine_as_test
@@ -38,7 +38,8 @@ class Log:
 
     def run(self, command, **arguments):
         self.index += 1
-        return command(CommandContext(index=self.index, term=self.term, log_time=self.time), **arguments)
+        with transaction.atomic():
+            return command(CommandContext(index=self.index, term=self.term, log_time=self.time), **arguments)
 
     def wait(self, seconds):
         self.time += int(seconds * SECOND)

@@ -14,7 +14,7 @@ from raftlog.contrib import sequences
 from raftlog.contrib.sequences import api
 from raftlog.contrib.sequences.models import Sequence
 from raftlog.state_machine.commands.context import CommandContext
-from tests.contrib.databases import inline, make_tables, node, postgresql, stock_file  # noqa: F401
+from tests.contrib.databases import inline, make_tables, node, node_file, postgresql  # noqa: F401
 from tests.state_machine.log import START
 
 NEW_YEAR = datetime.date(2026, 12, 31), datetime.date(2027, 1, 1)
@@ -32,7 +32,7 @@ class Invoice(models.Model):
         return f"{self.issued.year}-{self.of_year}"
 
 
-@pytest.fixture(params=["inline", "stock_file", "postgresql"])
+@pytest.fixture(params=["inline", "postgresql"])
 def database(request):
     request.getfixturevalue(request.param)
     make_tables(Sequence, Invoice)
@@ -170,7 +170,7 @@ def test_reset_goes_forward_and_backward_only_where_that_is_said(database):
         (lambda: sequences.SequenceNumberField("x", restart="weekly"), "restart is 'weekly'"),
     ],
 )
-def test_errors_name_the_wrong_value_and_no_number_is_drawn(stock_file, call, message):  # noqa: F811
+def test_errors_name_the_wrong_value_and_no_number_is_drawn(inline, call, message):  # noqa: F811
     make_tables(Sequence)
     with pytest.raises(ValueError, match=message):
         call()

@@ -1,6 +1,7 @@
 """The majority decides which node has diverged. Here one node compares itself with given answers of others."""
 
 import types
+from unittest.mock import Mock
 
 import pytest
 
@@ -38,7 +39,7 @@ def made(voters, peers, value=A, monkeypatch=None):
     """
     history = History(START, b"0" * 16)
     history.extend([Link(11, value, b"")], 11)
-    machine = types.SimpleNamespace(watch=Watch(history, ""), fingerprint_since=0, alias="default", captures=True)
+    machine = types.SimpleNamespace(watch=Watch(history, ""), fingerprint_since=0, alias="default")
     reported = []
 
     def ask(peer, name, arguments):
@@ -50,7 +51,7 @@ def made(voters, peers, value=A, monkeypatch=None):
         return {"applied": 11, "value": there, "since": 0, "at": at, "differences": {}, "diverged": ""} | changes
 
     comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
-    monkeypatch.setattr(comparison, "open_reader", lambda: None)
+    monkeypatch.setattr(comparison, "open_reader", Mock)
     return comparison, reported
 
 
@@ -145,16 +146,6 @@ def test_a_late_host_takes_a_snapshot_if_the_majority_has_forgotten_the_result(m
     comparison.compare()
     assert watch.must_hold(11)
     assert (watch._snapshot_wanted is not None) == takes_snapshot
-
-
-@pytest.mark.parametrize(("failed", "is_settled"), [((True, True), True), ((True, False), False), ((True,), False)])
-def test_on_djangos_own_engines_an_entry_fails_only_if_it_fails_on_every_voter(monkeypatch, failed, is_settled):
-    peers = {peer: (None, {"failed": each}) for peer, each in zip("bc", failed, strict=False)}
-    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
-    comparison._machine.captures = False
-    watch = holding(comparison)
-    comparison.compare()
-    assert watch.must_hold(11) != is_settled
 
 
 def test_a_peer_that_was_healed_is_alike_again(monkeypatch):

@@ -106,7 +106,6 @@ def started(monkeypatch):
         return 0
 
     monkeypatch.setattr(run, "run_node", run_node)
-    monkeypatch.setattr(run, "refuse_unapplied_migrations", lambda alias: None)
     return started
 
 

@@ -26,7 +26,7 @@ from raftlog.models import IdempotencyKey
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.testing.inline import Inline
-from tests.state_machine.conftest import sqlite_database
+from tests.state_machine.conftest import migrated_sqlite
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 
@@ -155,7 +155,7 @@ def project(tmp_path, django_db_blocker):
     RESPONSE.update(status=200, headers={})
     use_log("default", InlineLog())
     settings = override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=MIDDLEWARE, ALLOWED_HOSTS=["*"])
-    with django_db_blocker.unblock(), sqlite_database(tmp_path, "raftlog.backends.sqlite3"), settings:
+    with django_db_blocker.unblock(), migrated_sqlite(tmp_path), settings:
         with connection.schema_editor() as editor:
             editor.create_model(IdempotencyKey)
         yield

@@ -16,7 +16,7 @@ from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
 from raftlog.snapshots.hooks import load_hooks
 from raftlog.state_machine.apply import DatabaseStateMachine
-from tests.state_machine.conftest import sqlite_database
+from tests.state_machine.conftest import migrated_sqlite
 from tests.state_machine.log import CLUSTER, START, apply_all, opened
 from tests.state_machine.warehouse.commands import add_item
 from tests.state_machine.warehouse.models import Item
@@ -30,11 +30,11 @@ def never(index, term):
     raise AssertionError("not to be asked")
 
 
-@pytest.fixture(params=["django.db.backends.sqlite3", "raftlog.backends.sqlite3"])
-def machine(request, tmp_path, django_db_blocker):
+@pytest.fixture
+def machine(tmp_path, django_db_blocker):
     """The machine of one node, with two items at index 5."""
     use_log("default", InlineLog())
-    with django_db_blocker.unblock(), sqlite_database(tmp_path, request.param):
+    with django_db_blocker.unblock(), migrated_sqlite(tmp_path):
         machine = DatabaseStateMachine("default")
         writer = opened()
         writer.add(add_item, name="screw", stock=100)
@@ -173,18 +173,11 @@ def test_make_durable_returns_the_last_index_on_the_disk(machine, monkeypatch):
 
 
 def test_a_node_frees_the_space_of_a_large_wal(machine, monkeypatch):
-    monkeypatch.setattr(sqlite, "LARGE_WAL", 0)
     monkeypatch.setattr("raftlog.backends.sqlite3.apply_port.LARGE_WAL", 0)
     wal = database_file().with_name(database_file().name + "-wal")
     assert wal.stat().st_size > 0
-    if machine.captures:
-        machine.notice_other_writers()
-    else:
-        snapshots.make_durable(machine.alias)
+    machine.notice_other_writers()
     assert wal.stat().st_size == 0
-
-
-one_engine = pytest.mark.parametrize("machine", ["raftlog.backends.sqlite3"], indirect=True)
 
 
 class Notes:
@@ -203,7 +196,6 @@ class Notes:
 NOTES = {"SNAPSHOT_HOOKS": {"notes": f"{__name__}.Notes"}}
 
 
-@one_engine
 def test_state_outside_the_database_travels_in_a_snapshot(machine, tmp_path, settings):
     settings.RAFTLOG = NOTES
     Notes.state = ["one", "two"]
@@ -215,7 +207,6 @@ def test_state_outside_the_database_travels_in_a_snapshot(machine, tmp_path, set
     assert names() == ["nut", "screw"]
 
 
-@one_engine
 def test_a_snapshot_with_data_of_an_unknown_hook_is_refused(machine, tmp_path, settings):
     settings.RAFTLOG = NOTES
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
@@ -226,7 +217,6 @@ def test_a_snapshot_with_data_of_an_unknown_hook_is_refused(machine, tmp_path, s
     assert names() == ["nut", "screw", "washer"]
 
 
-@one_engine
 def test_a_hook_that_cannot_pack_is_named_and_leaves_no_snapshot(machine, tmp_path, settings, monkeypatch):
     settings.RAFTLOG = NOTES
     monkeypatch.setattr(Notes, "pack", lambda self, stream: stream.write(1 / 0))
@@ -235,7 +225,6 @@ def test_a_hook_that_cannot_pack_is_named_and_leaves_no_snapshot(machine, tmp_pa
     assert list(tmp_path.glob("snapshot*")) == []
 
 
-@one_engine
 def test_a_hook_that_cannot_unpack_is_named_and_the_database_stays(machine, tmp_path, settings, monkeypatch):
     """Any other exception than SnapshotError would end the state-machine thread, and so the node."""
     settings.RAFTLOG = NOTES

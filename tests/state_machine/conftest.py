@@ -1,18 +1,17 @@
 """A replicated database for each test: a SQLite file, or a schema in PostgreSQL."""
 
 import contextlib
-import os
-import threading
 import uuid
 
 import pytest
 from asgiref.sync import SyncToAsync
+from django.core.management import call_command
 from django.db import connection, connections
 
 from raftlog.client import propose
-from raftlog.client.node_log import use_log
+from raftlog.client.node_log import log_replaced, use_log
 from raftlog.client.transaction_log import InlineLog
-from tests import services
+from tests.backends import postgresql
 from tests.state_machine.node import OneNode
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import MODELS
@@ -45,33 +44,51 @@ def _forget_async_connection():
     SyncToAsync.single_thread_executor.submit(forget).result()
 
 
-def make_tables() -> None:
+def make_tables(*more) -> None:
     with connection.schema_editor() as editor:
-        for model in MODELS:
+        for model in (*MODELS, *more):
             editor.create_model(model)
 
 
 @contextlib.contextmanager
-def sqlite_database(folder, engine="django.db.backends.sqlite3"):
-    name = folder / f"{uuid.uuid4().hex}.sqlite3"
-    with default_database({"ENGINE": engine, "NAME": str(name)}):
+def before_any_entry(settings_of_it: dict, models=()):
+    """A database that has the empty tables of the warehouse and of `models`, although it has applied no entry."""
+    stock = settings_of_it["ENGINE"].replace("raftlog.", "django.db.")
+    with default_database(settings_of_it | {"ENGINE": stock}):
+        make_tables(*models)
+    with log_replaced("default", InlineLog()), default_database(settings_of_it):
+        yield
+
+
+def sqlite_file(folder) -> dict:
+    name, options = folder / f"{uuid.uuid4().hex}.sqlite3", {"init_command": "PRAGMA synchronous = OFF"}
+    return {"ENGINE": "raftlog.backends.sqlite3", "NAME": str(name), "OPTIONS": options}
+
+
+@contextlib.contextmanager
+def migrated_sqlite(folder):
+    """A database whose tables were made by entries of the current log."""
+    with default_database(sqlite_file(folder)):
         make_tables()
         yield
 
 
-@contextlib.contextmanager
-def postgresql_database():
-    schema = f"raftlog_{os.getpid()}_{threading.get_ident()}"
-    with default_database(services.postgresql(schema)):
-        with connection.cursor() as cursor:
-            cursor.execute(f"DROP SCHEMA IF EXISTS {schema} CASCADE; CREATE SCHEMA {schema}")
-        try:
-            make_tables()
-            yield
-        finally:
-            connection.close()
-            with connection.cursor() as cursor:
-                cursor.execute(f"DROP SCHEMA {schema} CASCADE")
+def sqlite_database(folder, models=()):
+    return before_any_entry(sqlite_file(folder), models)
+
+
+def postgresql_database(models=()):
+    return before_any_entry(postgresql.settings(0), models)
+
+
+@pytest.fixture(scope="module")
+def project_database(tmp_path_factory, django_db_setup, django_db_blocker):
+    """Give the `db` fixture and TestCase a raftlog ENGINE, which the settings of this suite don't have."""
+    file = sqlite_file(tmp_path_factory.mktemp("project"))
+    with log_replaced("default", InlineLog()), default_database(file):
+        with django_db_blocker.unblock():
+            call_command("migrate", run_syncdb=True, verbosity=0, skip_checks=True)
+        yield
 
 
 @pytest.fixture
@@ -87,7 +104,7 @@ def replicated_sqlite(tmp_path, django_db_blocker):
 
     @contextlib.contextmanager
     def opened():
-        with django_db_blocker.unblock(), sqlite_database(tmp_path, "raftlog.backends.sqlite3"):
+        with django_db_blocker.unblock(), migrated_sqlite(tmp_path):
             yield
 
     return opened

@@ -1,6 +1,8 @@
 """Entries as a client proposes them, and the rows of the database after them."""
 
+import sqlite3
 from collections.abc import Iterable
+from contextlib import closing
 
 import msgspec
 from django.db import connection
@@ -12,7 +14,6 @@ from raftlog.runtime.ports import APPLIED, FAILED, REFUSED, Outcome
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName
-from raftlog.state_machine.metadata.tables import ensure_tables
 
 SESSION = bytes(range(16))
 CLUSTER = "c" * 32
@@ -108,12 +109,12 @@ def dump() -> dict[str, list[tuple]]:
 
 
 def empty() -> None:
-    """Empty the database, as before the first entry."""
-    ensure_tables("default")
-    with connection.cursor() as cursor:
-        for table in ("warehouse_shelf", "warehouse_order", "warehouse_item"):
-            cursor.execute(f"UPDATE {table} SET above_id = NULL" if table.endswith("shelf") else "SELECT 1")
-            cursor.execute(f"DELETE FROM {table}")
-        for table in ("raftlog_sessionresult", "raftlog_clientsession", "raftlog_appliedindex"):
-            cursor.execute(f"DELETE FROM {table}")
-    ensure_tables("default")
+    """Empty the SQLite database, as before the first entry."""
+    connection.close()
+    with closing(sqlite3.connect(connection.settings_dict["NAME"])) as raw, raw:
+        names = raw.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+        for (name,) in names:
+            if name.startswith("warehouse_") or name == "raftlog_idempotencykey":
+                raw.execute(f"DELETE FROM {name}")
+            elif name.startswith("raftlog_"):  # a new state machine creates them again
+                raw.execute(f"DROP TABLE {name}")

@@ -49,7 +49,7 @@ def quick_retries(monkeypatch):
     monkeypatch.setattr(apply_module, "FIRST_RETRY", 0.001)
 
 
-def test_an_infrastructure_failure_is_retried_and_changes_nothing(database, monkeypatch):
+def test_an_infrastructure_failure_is_retried_and_changes_nothing(sqlite, monkeypatch):
     """After the rollback neither rows nor sessions show the attempt. Then each entry is applied once."""
     machine = DatabaseStateMachine("default")
     log = opened()
@@ -72,7 +72,7 @@ def test_an_infrastructure_failure_is_retried_and_changes_nothing(database, monk
     assert Item.objects.get().stock == 8
 
 
-def test_a_commit_that_went_through_though_it_failed_is_not_repeated(database, monkeypatch):
+def test_a_commit_that_went_through_though_it_failed_is_not_repeated(sqlite, monkeypatch):
     machine = DatabaseStateMachine("default")
     log = opened()
     apply_all(machine, log.payloads)
@@ -88,7 +88,7 @@ def test_a_commit_that_went_through_though_it_failed_is_not_repeated(database, m
     assert machine.healthy
 
 
-def test_a_commit_that_did_not_go_through_is_repeated(database, monkeypatch):
+def test_a_commit_that_did_not_go_through_is_repeated(sqlite, monkeypatch):
     machine = DatabaseStateMachine("default")
     log = opened()
     log.add(commands.add_item, name="nail", stock=9)
@@ -96,7 +96,7 @@ def test_a_commit_that_did_not_go_through_is_repeated(database, monkeypatch):
     assert value_or_failure(apply_all(machine, log.payloads)[1]) == 4
 
 
-def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(database, monkeypatch):
+def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(sqlite, monkeypatch):
     """Another outcome would differ from that of a node with a healthy database."""
     machine = DatabaseStateMachine("default")
     attempts = []
@@ -105,7 +105,11 @@ def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(database
         attempts.append(ctx.index)
         try:
             with transaction.atomic(), connection.cursor() as cursor:
-                cursor.execute("SELECT 1 FROM no_such_table" if len(attempts) < 3 else "SELECT 1")
+                connection.connection.set_progress_handler(lambda: len(attempts) < 3, 1)  # interrupts the query
+                try:
+                    cursor.execute("SELECT count(*) FROM warehouse_item")
+                finally:
+                    connection.connection.set_progress_handler(None, 0)
         except Exception:  # noqa: BLE001
             return "swallowed"
         return "well"

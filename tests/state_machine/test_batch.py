@@ -51,7 +51,7 @@ def short(outcome):
 
 
 @pytest.mark.parametrize("sizes", [(), [1] * 14, [4, 2, 2, 2, 2, 2], [3, 2, 2, 2, 2, 2, 1], [5, 1, 8], [8, 6]], ids=str)
-def test_a_violation_that_the_next_entry_mends_is_a_violation(database, sizes):
+def test_a_violation_that_the_next_entry_mends_is_a_violation(sqlite, sizes):
     outcomes = apply_all(DatabaseStateMachine("default"), violate_and_mend(), sizes)
     assert [short(outcome) for outcome in outcomes[1:]] == EXPECTED
 
@@ -103,9 +103,9 @@ def run(payloads, sizes=(), mode=None):
 
 @pytest.mark.seeds
 @pytest.mark.parametrize("seeds", [seeds(5, first) for first in range(0, SEEDS, 5)], ids=str)
-def test_all_ways_to_cut_a_log_give_the_same_outcomes_and_databases(database, seeds):
+def test_all_ways_to_cut_a_log_give_the_same_outcomes_and_databases(sqlite, seeds):
     """The oracle runs each entry in a transaction of its own, without triggers. The COMMIT is the verdict."""
-    for seed in seeds if database == "sqlite" else seeds[:1]:  # PostgreSQL is slower: each statement is a round trip
+    for seed in seeds:
         compare_cuts(random.Random(seed))
 
 

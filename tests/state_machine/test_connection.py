@@ -5,7 +5,6 @@ from contextlib import closing, suppress
 import pytest
 from django.db import close_old_connections, connection, connections
 from django.db.transaction import TransactionManagementError
-from psycopg.sql import SQL
 
 from raftlog.client.command import Command
 from raftlog.client.exceptions import NotReplicable
@@ -80,51 +79,3 @@ def test_a_command_that_closes_the_connection_fails(tmp_path, django_db_blocker)
     with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
         assert between_two_items(closes) == ENDED
         assert names(other) == ["before", "after"]
-
-
-def test_a_command_that_closes_the_connection_fails_on_djangos_engines(database):
-    assert between_two_items(lambda ctx: close_old_connections()) == ENDED
-    assert [item.name for item in Item.objects.order_by("id")] == ["before", "after"]
-
-
-def fails_alone_on_djangos_engine(end):
-    def ends(ctx):
-        Item.objects.create(id=ctx.index, name="between")
-        end(connection.connection)
-
-    apply_result = between_two_items(ends)
-    assert [item.name for item in Item.objects.order_by("id")] == ["before", "after"]
-    assert apply_result == ENDED
-
-
-@pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_a_command_that_ends_the_drivers_transaction_fails_on_djangos_engines(database, end):
-    """Rule: applied once. A rollback would lose the entry before. A commit would store it without the books."""
-    fails_alone_on_djangos_engine(lambda raw: getattr(raw, end)())
-
-
-@pytest.mark.parametrize(
-    "end", [lambda raw: raw.executescript("SELECT 1"), lambda raw: connection.cursor().execute("ROLLBACK")]
-)
-def test_a_statement_that_ends_the_transaction_fails_on_djangos_sqlite(sqlite, end):
-    fails_alone_on_djangos_engine(end)
-
-
-@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
-@pytest.mark.parametrize(
-    "text", ["COMMIT", "/* undo */ rollback work", "BEGIN; SELECT 1; END;", b"ABORT", SQL("COMMIT AND CHAIN")], ids=repr
-)
-def test_a_statement_that_ends_the_transaction_fails_on_djangos_postgresql(database, text):
-    fails_alone_on_djangos_engine(lambda raw: connection.cursor().execute(text))
-
-
-@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
-def test_words_that_end_no_transaction_pass_on_djangos_postgresql(database):
-    def goes_on(ctx):
-        connection.cursor().execute(
-            "SAVEPOINT s; ROLLBACK WORK TO s; SELECT '; COMMIT', CASE WHEN true THEN 1 END AS commit; "
-            "CREATE FUNCTION one() RETURNS integer BEGIN ATOMIC SELECT 1; END"
-        )
-        return "went on"
-
-    assert between_two_items(goes_on) == "went on"

@@ -23,7 +23,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_command_fails_once_the_other_hosts_have_confirmed_its_error(database, monkeypatch, fault):
+def test_a_command_fails_once_the_other_hosts_have_confirmed_its_error(sqlite, monkeypatch, fault):
     def add(ctx, *, name: str):
         Item.objects.create(id=ctx.index, name=name, stock=0)
         return FAULTS[name]() if name in FAULTS else name

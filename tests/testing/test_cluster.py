@@ -23,7 +23,7 @@ def names() -> list[str]:
 
 
 def test_commands_and_transactions_reach_every_database(raft_cluster):
-    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    cluster = raft_cluster(nodes=3)
     add_item.propose(name="tea", stock=5)
     Item.objects.create(name="milk")
     with cluster.on("b"):
@@ -39,7 +39,7 @@ def test_commands_and_transactions_reach_every_database(raft_cluster):
 
 
 def test_a_killed_leader_is_replaced_and_catches_up_when_it_is_restarted(raft_cluster):
-    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    cluster = raft_cluster(nodes=3)
     add_item.propose(name="tea")
     killed = cluster.kill_leader()
     assert killed not in cluster.running
@@ -55,7 +55,7 @@ def test_a_killed_leader_is_replaced_and_catches_up_when_it_is_restarted(raft_cl
 
 
 def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_cluster):
-    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    cluster = raft_cluster(nodes=3)
     add_item.propose(name="tea")
     leader, *others = [cluster.leader(), *cluster.followers()]
     cluster.partition([leader], others)
@@ -79,7 +79,7 @@ def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_clus
 
 
 def test_a_paused_node_applies_nothing_until_it_is_resumed(raft_cluster):
-    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    cluster = raft_cluster(nodes=3)
     follower = cluster.followers()[0]
     cluster.pause(follower)
     with cluster.on(cluster.leader()):
@@ -94,7 +94,7 @@ def test_a_paused_node_applies_nothing_until_it_is_resumed(raft_cluster):
 
 
 def test_a_new_unit_of_work_on_any_host_sees_the_last_commit(raft_cluster):
-    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    cluster = raft_cluster(nodes=3)
     for count, (writer, reader) in enumerate(3 * list(permutations(cluster.names, 2)), 1):
         with cluster.on(writer):
             Item.objects.create(name=str(count))
@@ -104,7 +104,7 @@ def test_a_new_unit_of_work_on_any_host_sees_the_last_commit(raft_cluster):
 
 
 def test_entries_without_rows_do_not_block_reads_on_a_host_that_cannot_apply(raft_cluster):
-    cluster = raft_cluster(nodes=3, engine=REPLICATED)
+    cluster = raft_cluster(nodes=3)
     leader, follower = cluster.leader(), cluster.followers()[0]
     add_item.propose(name="tea")
     cluster.wait_applied()
@@ -132,18 +132,9 @@ def test_assert_equal_names_a_row_that_was_edited_by_hand(raft_cluster):
     assert f"warehouse_item, key {key}, column stock: 5 on a, 7 on c" in str(raised.value)
 
 
-def test_stock_databases_take_commands(raft_cluster):
-    cluster = raft_cluster(nodes=3)
-    assert connections["default"].settings_dict["ENGINE"] == "django.db.backends.sqlite3"
-    add_item.propose(name="tea")
-    cluster.kill_leader()
-    add_item.propose(name="milk")
-    cluster.assert_equal()
-
-
 @pytest.mark.raft_cluster(1)
 def test_a_single_node_keeps_acknowledged_writes_when_it_is_killed(raft_cluster):
-    cluster = raft_cluster(engine=REPLICATED)
+    cluster = raft_cluster()
     assert cluster.names == ["a"]
     for number in range(5):
         add_item.propose(name=f"item {number}")
@@ -159,10 +150,10 @@ def test_a_cluster_starts_within_a_second_and_leaves_no_thread_and_no_database(r
     from raftlog.testing.cluster.cluster import Cluster
 
     before, threads = connections["default"], set(threading.enumerate())
-    with Cluster(3, engine=REPLICATED):
+    with Cluster(3):
         add_item.propose(name="before")  # makes the template of the databases
     began = time.process_time()
-    with Cluster(3, engine=REPLICATED) as cluster:
+    with Cluster(3) as cluster:
         assert time.process_time() - began < 1.0  # CPU time, because the machine may be busy
         assert names() == []
         folder = cluster.path("a").parent

@@ -5,6 +5,7 @@ import datetime
 
 import pytest
 from asgiref.sync import async_to_sync
+from django.core.exceptions import ImproperlyConfigured
 from django.db import IntegrityError, connection, transaction
 from django.test import TestCase
 
@@ -17,9 +18,11 @@ from raftlog.state_machine.commands.registry import registry
 from raftlog.testing.django import RaftInlineMixin, RaftInlineTestCase
 from raftlog.testing.inline import Inline
 from tests.backends import postgresql
-from tests.state_machine.conftest import default_database, make_tables, postgresql_database, sqlite_database
+from tests.state_machine.conftest import default_database, make_tables, project_database  # noqa: F401
 from tests.state_machine.warehouse.commands import OutOfStock, add_item, order, swallow, take
 from tests.state_machine.warehouse.models import Item, Order
+
+pytestmark = pytest.mark.usefixtures("project_database")
 
 
 @contextlib.contextmanager
@@ -45,15 +48,10 @@ def replicated_inline(replicated_sqlite):
         yield inline
 
 
-@pytest.fixture(params=["sqlite", "replicated sqlite", "postgresql", "replicated postgresql"])
-def inline(request, replicated_sqlite, tmp_path, django_db_blocker):
+@pytest.fixture(params=["sqlite", "postgresql"])
+def inline(request, replicated_sqlite, django_db_blocker):
     """raft_inline on each backend, as in a project's tests."""
-    opened = {
-        "sqlite": lambda: sqlite_database(tmp_path),
-        "replicated sqlite": replicated_sqlite,
-        "postgresql": postgresql_database,
-        "replicated postgresql": replicated_postgresql,
-    }[request.param]
+    opened = replicated_sqlite if request.param == "sqlite" else replicated_postgresql
     with django_db_blocker.unblock(), opened(), inline_in_a_test() as inline:
         yield inline
 
@@ -256,11 +254,6 @@ def test_a_function_that_has_committed_something_is_not_retried(replicated_inlin
     assert len(attempts) == 1
 
 
-def test_a_conflict_is_refused_for_a_backend_without_conflicts(raft_inline):
-    with pytest.raises(TypeError, match=r"backends\.sqlite3, whose transactions never raise TransactionConflict"):
-        raft_inline.fail_next(raftlog.TransactionConflict)
-
-
 def test_async_code_proposes_through_the_connection_of_synchronous_code(raft_inline):
     async def view():
         key = await add_item.apropose(name="tea")
@@ -275,6 +268,12 @@ def test_a_command_commits_if_the_test_has_no_transaction(raft_inline):
     add_item.propose(name="tea")
     assert not connection.in_atomic_block
     assert Item.objects.get().name == "tea"
+
+
+def test_a_stock_engine_is_refused():
+    stock = default_database({"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"})
+    with stock, pytest.raises(ImproperlyConfigured, match=r"Set it to raftlog\.backends\.sqlite3"), Inline():
+        pass
 
 
 def test_inline_restores_everything_at_its_end(db):

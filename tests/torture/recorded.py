@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from pathlib import Path
 from typing import ClassVar
 
@@ -60,9 +59,7 @@ class Recorded(Workload):
 
 
 class Commands(Recorded):
-    """Commands on the stock backend, from clients that use any node. The history must be linearizable."""
-
-    engine = "django.db.backends.sqlite3"
+    """Commands from clients that use any node. The history must be linearizable."""
 
     def launch(self, name: str, slot: int) -> Launch:
         node = self.next_node()
@@ -78,19 +75,6 @@ class Commands(Recorded):
             public=self.clients.started % 2 == 0,
         )
         return Launch(node, "tests.torture.client", work)
-
-    def before_start(self) -> None:
-        """Migrate one database, and copy it to all nodes. The stock backend does not replicate migrations."""
-        first, *others = self.cluster
-        for node in self.cluster:
-            node.directory.mkdir(parents=True, exist_ok=True)
-        first.manage("migrate", "--run-syncdb", "--verbosity=0", "--skip-checks")
-        for node in others:
-            for source in first.directory.glob("db.sqlite3*"):
-                shutil.copyfile(source, node.directory / source.name)
-
-    def start(self) -> None:
-        self.clients.start()
 
     def judge(self, report: Report, databases: dict[str, Path], strikes: list[Strike]) -> list[str]:
         seen = super().judge(report, databases, strikes)

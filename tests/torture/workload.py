@@ -24,7 +24,6 @@ class Workload(ABC):
     """The first line of a subclass's docstring is its help text. Only the main thread calls these methods."""
 
     settings_module: ClassVar[str] = "tests.torture.torture_site.settings"
-    engine: ClassVar[str] = "raftlog.backends.sqlite3"
     settings: ClassVar[dict[str, Any]] = {}  # further keys of RAFTLOG
     kinds: ClassVar[tuple[str, ...]]  # the faults that its clients and checks allow for
     fault_seconds: ClassVar[float] = 0.0  # how long each fault lasts; 0 for a few seconds, at random
@@ -36,7 +35,6 @@ class Workload(ABC):
         self.clients = Clients(self.directory, self.count_clients(), self.launch)  # faults may strike these
         self.servers: dict[str, PostgresqlServer] = {}  # and these, by node
         for node in cluster:
-            node.environment["RAFTLOG_ENGINE"] = self.engine
             if options.mutation in MUTATIONS:
                 node.environment["RAFTLOG_TORTURE_MUTATION"] = options.mutation
 

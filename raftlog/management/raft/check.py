@@ -24,7 +24,6 @@ from typing import Any
 from django.core import checks
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
-from django.db.migrations.executor import MigrationExecutor
 
 from raftlog.backup.elsewhere import find_member
 from raftlog.backup.local_state import find_local_state
@@ -91,11 +90,10 @@ def directory_row(settings: Settings) -> Row:
 
 
 def database_row(settings: Settings) -> Row:
-    """Fails when `raft run` would: on unreplicated rows or, with a stock ENGINE, on unapplied migrations."""
+    """Fails when `raft run` would: on unreplicated rows."""
     alias = settings.database
     try:
         refuse_unreplicated(settings)
-        refuse_unapplied_migrations(alias)
     except DatabaseNotAdopted as error:
         member = find_member(settings)
         if member is None:
@@ -107,15 +105,13 @@ def database_row(settings: Settings) -> Row:
         return ("database", FAILED, f"{error.found}. {advice}")
     except (CommandError, DatabaseError) as error:
         return ("database", FAILED, str(error))
-    is_replicated = port_of(connections[alias]).captures
-    state = "all changes go through the log" if is_replicated else "all migrations are applied"
-    return ("database", OK, f"{alias}: {state}")
+    return ("database", OK, f"{alias}: all changes go through the log")
 
 
 def pooler_rows(settings: Settings) -> list[Row]:
     """Behind a pooler, the node needs a direct connection to the same database."""
     connection = connections[settings.database]
-    if connection.vendor != "postgresql" or not port_of(connection).captures:
+    if connection.vendor != "postgresql":
         return []
     try:
         problem = port_of(connection).pooler_problem()
@@ -198,20 +194,3 @@ def server_results(
     if settings.uses_tls and (plain := [name for name in reached if not attempts[name]["is_private"]]):
         advice = "Set ssl = on in postgresql.conf, and OPTIONS['sslmode'] in DATABASES."
         yield WARNING, f"unencrypted from {', '.join(plain)}, although the nodes use wss://. {advice}"
-
-
-def refuse_unapplied_migrations(alias: str) -> None:
-    """Raise CommandError if the database lacks tables that the log will change.
-
-    This only concerns a stock ENGINE. With a raftlog ENGINE, migrations are replicated like any other write.
-    """
-    if port_of(connections[alias]).captures:
-        return
-    executor = MigrationExecutor(connections[alias])
-    plan = executor.migration_plan(executor.loader.graph.leaf_nodes())
-    connections[alias].close()
-    if plan:
-        labels = ", ".join(sorted({migration.app_label for migration, _ in plan}))
-        raise CommandError(
-            f"{len(plan)} migrations are not applied to DATABASES[{alias!r}] ({labels}): manage.py migrate"
-        )

@@ -47,7 +47,6 @@ from raftlog.exceptions import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.management.output import Output, in_plain_text, render_condition
-from raftlog.management.raft.check import refuse_unapplied_migrations
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.runtime.component import requests_of
 from raftlog.state_machine.failures import is_damage
@@ -83,8 +82,6 @@ def run(options: dict[str, Any], output: Output) -> int:
             settings = dataclasses.replace(settings, bind=conf.parse_bind(options["bind"]))
         except ValueError as error:
             raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
-    if settings.state_machine == "database":
-        refuse_unapplied_migrations(settings.database)
 
     def on_ready(*_: object) -> None:
         host, port = settings.bind

@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 from django.db import IntegrityError
-from django.db.transaction import TransactionManagementError
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.consensus.entries import HEADER_BYTES
@@ -17,7 +16,7 @@ from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.codec import CommandBody
 from raftlog.state_machine.commands.context import CommandContext
 from raftlog.state_machine.commands.registry import CommandFunction, Registry
-from raftlog.state_machine.connection import ENDS_BATCH, ApplyConnection
+from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
 from raftlog.state_machine.metadata.sessions import Result
 from raftlog.state_machine.metadata.tables import IdempotencyKey, require_table
@@ -89,16 +88,9 @@ def judge(
     """
     failure = database.failure
     if failure is not None:  # it counts even if the command caught it
-        # On stock backends each host runs its own migrations, so apply waits for the migration.
-        if (
-            isinstance(failure, IntegrityError)
-            or not is_refusal(failure)
-            or (lacks_schema(failure) and not database.port.captures)
-        ):
+        if isinstance(failure, IntegrityError) or not is_refusal(failure):
             raise failure  # with its own cause, which tells what kind of failure it is
         error, database.failure = failure, None  # the next entry of the transaction must not be blamed for it
-    elif getattr(error.__cause__ or error, "sqlite_errorname", "") == "SQLITE_AUTH":  # see ApplyConnection.open()
-        error = TransactionManagementError(ENDS_BATCH)
     at_fault = blame(error, command.raises, database.driver_error)
     text = f"command {command.name!r}: {type(error).__name__}: {error}"
     if at_fault is Blame.INFRASTRUCTURE:

@@ -3,13 +3,12 @@
 Django's foreign keys are deferred until the commit, which many entries share. One entry could violate a key and a later
 one repair it, whereas alone the first would fail. Batches differ between nodes, but results must not.
 
-PostgreSQL can check pending constraints early, with `SET CONSTRAINTS ALL IMMEDIATE`. SQLite cannot, so it needs
-state_machine/sqlite/guard.py.
+This concerns only SQLite (state_machine/sqlite/guard.py). On PostgreSQL, each command has a transaction of its own.
 """
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Protocol
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -42,44 +41,29 @@ class Guard(Protocol):
 
 
 class PostgresqlGuard:
-    """Lets PostgreSQL check all constraints after each entry."""
+    """Has nothing to check, because apply only queues PostgreSQL's commands (rule: queued commands)."""
+
+    can_batch = True
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
-        self.can_batch = True
-        self._has_commands = True  # whether check_entry() may run in this transaction
 
     def connected(self) -> None:
         # If a crash of the server lost entries, the node would confirm reads that miss them until it noticed.
-        self._execute("SET synchronous_commit = local")
+        with self._connection.cursor() as cursor:
+            cursor.execute("SET synchronous_commit = local")
 
     def begin(self, *, has_commands: bool = True) -> bool:
-        # check_entry() leaves all constraints deferred. That is wrong for DEFERRABLE INITIALLY IMMEDIATE constraints,
-        # and PostgreSQL cannot restore their default.
-        self._has_commands = has_commands
-        self.can_batch = not self._has_initially_immediate()
         return True
 
     def forget_entry(self) -> None:
         """There is nothing to forget, because PostgreSQL checks each entry itself."""
 
     def check_entry(self) -> bool:
-        self._execute("SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED")
-        return False
+        raise NotImplementedError("apply runs no commands on PostgreSQL: this call is a bug in raftlog")
 
     def has_missed(self) -> bool:
-        return self.can_batch and self._has_initially_immediate()
-
-    def _has_initially_immediate(self) -> bool:
-        if not self._has_commands:  # no other entry depends on when PostgreSQL checks
-            return False
-        row = self._execute("SELECT EXISTS (SELECT 1 FROM pg_constraint WHERE condeferrable AND NOT condeferred)")
-        return bool(row[0])
-
-    def _execute(self, statement: str) -> Any:
-        with self._connection.cursor() as cursor:
-            cursor.execute(statement)
-            return cursor.fetchone() if cursor.description else None
+        return False
 
 
 def make_guard(connection: BaseDatabaseWrapper) -> Guard:

@@ -80,7 +80,7 @@ def read_applied(connection: Any) -> Applied:
 def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes | None) -> None:
     """Write the row in the entries' transaction. Raises ApplyStopped if it is not at `before`.
 
-    `versions` is None on Django's stock backends, which don't track versions.
+    If `versions` is None, the stored versions stay as they are.
     """
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"

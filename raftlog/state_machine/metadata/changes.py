@@ -139,7 +139,7 @@ class Gatherer:
 class FeedWriter:
     """Writes the feed of one database. Only the apply thread uses it, so it needs no lock.
 
-    `bound` is roughly how many entries the feed retains. 0 disables the feed, which apply does on stock backends.
+    `bound` is roughly how many entries the feed retains. 0 disables the feed.
     """
 
     def __init__(self, bound: int) -> None:

@@ -15,7 +15,6 @@ from raftlog.exceptions import ApplyStopped
 from raftlog.state_machine import features
 from raftlog.state_machine.metadata.applied import DIALECTS, ROW, SCHEMA_VERSION
 from raftlog.state_machine.metadata.sessions import SESSION_TABLES
-from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import has_table
 
 
@@ -126,11 +125,10 @@ def has_tables(connection: BaseDatabaseWrapper) -> bool:
 def require_table(model: type[models.Model], what: str, alias: str = "") -> None:
     """Fail a command with LookupError if the table is missing. This is deterministic, as the schema is replicated.
 
-    Apply cannot wait for the table, because only a later entry can create it. On a stock backend each host has its own
-    schema, so apply does wait there.
+    Apply cannot wait for the table, because only a later entry can create it.
     """
     connection = connections[alias or router.db_for_write(model)]
-    if port_of(connection).captures and not has_table(connection, model._meta.db_table):
+    if not has_table(connection, model._meta.db_table):
         raise LookupError(f"there is no table for {what} in the replicated database: run `manage.py migrate`")
 
 

@@ -37,7 +37,7 @@ START_TIMEOUT = 30.0  # seconds: the machine may be busy
 
 
 class Cluster:
-    """A single-use context manager that runs a cluster.
+    """A single-use context manager that runs a cluster. The nodes' databases are always SQLite.
 
     Only the thread that entered it may call its methods, but other threads may propose commands and use the ORM.
     Methods that take a node's name raise ValueError if there is no such node.
@@ -47,17 +47,15 @@ class Cluster:
         alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
         timeout: Seconds to wait for a proposal or a commit. Overrides RAFTLOG["PROPOSAL_TIMEOUT"].
         election_timeout: The election timeout in seconds. Replacing a killed leader takes two to three times as long.
-        engine: The ENGINE of the nodes' databases, which are always SQLite. Defaults to Django's stock backend if the
-            project uses that, and to raftlog's otherwise.
 
     Raises:
-        ValueError: `nodes` or `engine` is invalid.
+        ValueError: `nodes` is invalid.
         SettingsError: On entering, a timeout is outside the limits of the corresponding RAFTLOG key.
         AssertionError: On leaving, a thread of one of the nodes has failed.
     """
 
     def __init__(
-        self, nodes: int = 3, *, alias: str = "", timeout: float = 5.0, election_timeout: float = 0.25, engine: str = ""
+        self, nodes: int = 3, *, alias: str = "", timeout: float = 5.0, election_timeout: float = 0.25
     ) -> None:
         if not 1 <= nodes <= 9:
             raise ValueError(f"nodes is {nodes}; a cluster in one process has 1 to 9")
@@ -66,7 +64,7 @@ class Cluster:
         self.network = MemoryNetwork()
         self._timeout = timeout
         self._election_timeout = election_timeout
-        self._databases = NodeDatabases(self.alias, self.names, engine)
+        self._databases = NodeDatabases(self.alias, self.names)
         self._nodes: dict[str, ClusterNode] = {}  # filled by __enter__
         self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated, until heal()
         self._entered = ExitStack()  # what __exit__ undoes

@@ -42,19 +42,11 @@ class _OfThread(threading.local):
 
 
 class NodeDatabases:
-    """Redirects `alias` between open() and close(). Any thread may call the other methods, which take no lock.
+    """Redirects `alias` between open() and close(). Any thread may call the other methods, which take no lock."""
 
-    Args:
-        engine: The ENGINE of the databases. Defaults to the project's if that is for SQLite, and otherwise raftlog's.
-    """
-
-    def __init__(self, alias: str, nodes: list[str], engine: str = "") -> None:
+    def __init__(self, alias: str, nodes: list[str]) -> None:
         self.alias = alias
         self._nodes = nodes
-        own = connections.settings[alias]["ENGINE"]
-        self.engine = engine or (STOCK if own == STOCK else REPLICATED)
-        if self.engine not in (STOCK, REPLICATED):
-            raise ValueError(f"engine is {engine!r}; an in-process cluster requires {REPLICATED!r} or {STOCK!r}")
         # The host used by threads that have not selected one with on(). Updated by leave().
         self.default = nodes[0]
         self._here = _OfThread()
@@ -126,7 +118,7 @@ class NodeDatabases:
         return wrapper
 
     def _wrapper(self, node: str) -> BaseDatabaseWrapper:
-        wrapper = make_wrapper(self.alias, self.engine, self.paths[node])
+        wrapper = make_wrapper(self.alias, REPLICATED, self.paths[node])
         wrapper.raft_node = node  # type: ignore[attr-defined]
         return wrapper
 

@@ -160,7 +160,7 @@ def test_wrapped_settings_replace_the_stock_engine_or_one_that_derives_from_it(t
     )
     (tmp_path / "packaged.py").write_text(f"DATABASES = {{'default': {{'ENGINE': {'own' if is_own else stock!r}}}}}")
     code = "import django; django.setup(); from django.db import connection as c; "
-    code += "print(c.captures, c.ops.postgis, type(c.creation).__module__)"
+    code += "print(hasattr(c, 'apply_port'), c.ops.postgis, type(c.creation).__module__)"
     wrapped = {"DJANGO_SETTINGS_MODULE": "raftlog.settings", "RAFTLOG_WRAPPED_SETTINGS": "packaged"}
     printed = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=os.environ | wrapped, text=True)
     assert printed.split() == ["True", "True", "raftlog.backends.postgresql.overrides"]

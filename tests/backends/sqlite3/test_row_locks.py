@@ -184,7 +184,7 @@ def test_a_transaction_continues_without_a_lock_that_it_cannot_get(scene):
 def test_on_real_nodes_others_commit_while_a_retry_is_open_and_its_rival_waits(raft_cluster, monkeypatch):
     monkeypatch.setattr("raftlog.coordinator.lock_table.ROW_LOCK_LIMIT", 600.0)
     monkeypatch.setattr("raftlog.coordinator.claims.LEASE", 600.0)
-    nodes = raft_cluster(nodes=3, engine="raftlog.backends.sqlite3")
+    nodes = raft_cluster(nodes=3)
     hot, cold = Item.objects.create(name="hot").pk, Item.objects.create(name="cold").pk
     seen, has_read, may_commit = [], threading.Semaphore(0), threading.Semaphore(0)
 

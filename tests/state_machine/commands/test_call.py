@@ -7,12 +7,11 @@ from django.db import connection, transaction
 from raftlog.client.command import Command
 from raftlog.exceptions import NotMigrated
 from raftlog.runtime.ports import APPLIED, FAILED
-from raftlog.state_machine import apply as apply_module
 from raftlog.state_machine.apply import DatabaseStateMachine, Mode
 from raftlog.state_machine.commands.registry import Registry
 from raftlog.state_machine.failures import decode_failure, lacks_schema
 from tests.state_machine.log import apply_all, opened, value_or_failure
-from tests.state_machine.warehouse.models import Item, Order
+from tests.state_machine.warehouse.models import Item
 
 MISSING = (
     "SELECT 1 FROM no_such_table",
@@ -84,33 +83,6 @@ def test_nodes_whose_batches_fall_differently_agree_on_the_failure(replicated_sq
             made.close()
     assert found[0] == found[1] == found[2]
     assert found[0][0] is not None
-
-
-def test_with_an_engine_of_djangos_own_apply_waits_for_the_migration(database, monkeypatch):
-    """With such an ENGINE, each host is migrated by itself. So another host may already have the table."""
-    monkeypatch.setattr(apply_module, "FIRST_RETRY", 0.001)
-    with connection.schema_editor() as editor:
-        editor.delete_model(Order)
-
-    def order(ctx) -> int:
-        return Order.objects.count()
-
-    waited = []
-
-    def wait(delay):
-        waited.append(made.last_error)
-        if len(waited) == 3:
-            with connection.schema_editor() as editor:
-                editor.create_model(Order)
-
-    known = Registry()
-    known.add(command := Command(order, name="order"))
-    made, log = DatabaseStateMachine("default", commands=known), opened()
-    monkeypatch.setattr(made._stopping, "wait", wait)
-    log.add(command)
-    assert value_or_failure(apply_all(made, log.payloads)[1]) == 0
-    assert len(waited) == 3
-    assert all("warehouse_order" in text for text in waited)
 
 
 @pytest.mark.parametrize("sql", MISSING)

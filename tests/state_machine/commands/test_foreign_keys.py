@@ -6,9 +6,7 @@ import types
 from contextlib import ExitStack, closing
 
 import pytest
-from django.db import connection, transaction
 
-from raftlog.state_machine.commands.foreign_keys import PostgresqlGuard
 from raftlog.state_machine.sqlite.guard import SqliteGuard, foreign_keys
 
 DEFERRED = "DEFERRABLE INITIALLY DEFERRED"
@@ -169,15 +167,3 @@ def test_after_a_migration_only_a_command_brings_the_triggers_back(tmp_path):
         for has_commands in (True, False):  # beside the project's trigger, only commands are applied one by one
             assert guard.begin(has_commands=has_commands)
             assert guard.can_batch is not has_commands
-
-
-@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
-def test_beside_a_constraint_that_is_immediate_at_first_only_commands_are_applied_one_by_one(database):
-    guard = PostgresqlGuard(connection)
-    with transaction.atomic(), connection.cursor() as cursor:
-        cursor.execute("CREATE TABLE seat (number int UNIQUE DEFERRABLE INITIALLY IMMEDIATE)")
-        for has_commands in (True, False):
-            guard.begin(has_commands=has_commands)
-            assert guard.can_batch is not has_commands
-            assert not guard.has_missed()
-        transaction.set_rollback(True)  # other tests share the catalog, and must not see the constraint

@@ -19,7 +19,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
 from tests.client.test_propose import is_command, stock
-from tests.state_machine.log import SESSION, START, LogWriter, apply_all, batch, opened, value_or_failure
+from tests.state_machine.log import SESSION, START, LogWriter, apply_all, batch, empty, opened, value_or_failure
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import Item
 
@@ -29,9 +29,9 @@ KEY = IdempotencyName("", "k")
 @pytest.fixture
 def table(request):
     """Make the table, which a migration makes in a project."""
-    name = next(name for name in ("nails", "database") if name in request.fixturenames)
+    name = next(name for name in ("nails", "database", "sqlite") if name in request.fixturenames)
     request.getfixturevalue(name)
-    with connection.schema_editor() as editor:
+    with connection.applying(), connection.schema_editor() as editor:  # without an entry
         editor.create_model(IdempotencyKey)
 
 
@@ -122,7 +122,7 @@ def log_of(*keys, quantity=1):
     return log
 
 
-def test_repeats_in_one_batch_or_many_end_alike(database, table):
+def test_repeats_in_one_batch_or_many_end_alike(sqlite, table):
     log = log_of(KEY, KEY, IdempotencyName("", "l"), KEY)
     other = LogWriter(bytes(16)).open()
     other.add(commands.take, key=KEY, name="nail", quantity=1)
@@ -132,23 +132,18 @@ def test_repeats_in_one_batch_or_many_end_alike(database, table):
         outcomes = apply_all(machine, log.payloads, sizes)[2:]
         assert [value_or_failure(outcome) for outcome in outcomes if outcome.index != 9] == [99, 99, 98, 99, 99]
         assert stock() == 98
-        IdempotencyKey.objects.all().delete()
-        Item.objects.all().delete()
         machine.close()
-        with connection.cursor() as cursor:
-            cursor.execute("DELETE FROM raftlog_sessionresult")
-            cursor.execute("DELETE FROM raftlog_clientsession")
-            cursor.execute("DELETE FROM raftlog_appliedindex")
+        empty()
         machine = DatabaseStateMachine("default")
     machine.close()
 
 
-def test_a_repeat_says_which_entry_had_the_effect(database, table):
+def test_a_repeat_says_which_entry_had_the_effect(sqlite, table):
     outcomes = apply_all(DatabaseStateMachine("default"), log_of(KEY, KEY).payloads)
     assert [outcome.index for outcome in outcomes[1:]] == [4, 5, 5]
 
 
-def test_a_key_expires_by_log_time(database, table):
+def test_a_key_expires_by_log_time(sqlite, table):
     machine = DatabaseStateMachine("default")
     apply_all(machine, log_of(KEY).payloads)
     other = LogWriter(bytes(16)).open()
@@ -159,7 +154,7 @@ def test_a_key_expires_by_log_time(database, table):
     machine.close()
 
 
-def test_keys_that_have_expired_or_are_too_many_are_removed(database, table, monkeypatch):
+def test_keys_that_have_expired_or_are_too_many_are_removed(sqlite, table, monkeypatch):
     monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
     monkeypatch.setattr(idempotency, "MAX_KEYS", 3)
     machine = DatabaseStateMachine("default")

@@ -17,7 +17,7 @@ from raftlog.state_machine.metadata import sessions
 from raftlog.state_machine.transactions import versions
 from raftlog.state_machine.transactions.write_set import FORMAT, Deletes, Inserts, Updates, WriteSet, encode_write_set
 from tests.backends import postgresql
-from tests.state_machine.conftest import default_database, make_tables, sqlite_database
+from tests.state_machine.conftest import default_database, make_tables, migrated_sqlite
 from tests.state_machine.log import SESSION, TABLES, apply_all, opened
 from tests.state_machine.warehouse import commands
 
@@ -31,7 +31,7 @@ def replicated(vendor, folder):
     with log_replaced("default", InlineLog()):
         if vendor == "sqlite":
             with (
-                sqlite_database(folder, "raftlog.backends.sqlite3"),
+                migrated_sqlite(folder),
                 closing(sqlite3.connect(connection.settings_dict["NAME"])) as other,
             ):
                 yield other

@@ -179,7 +179,7 @@ def test_a_sequence_that_the_database_cannot_hold_is_refused(transactions):
     assert transactions.apply(2, sequence=2**63) == "refused"
 
 
-def test_the_tables_say_the_same_as_the_memory(database):
+def test_the_tables_say_the_same_as_the_memory(sqlite):
     """After any operations, a machine that reads the tables anew has the same sessions."""
     machine = DatabaseStateMachine("default")
     log = opened()
@@ -222,7 +222,7 @@ def test_a_session_names_its_program_and_host(database):
     assert len(row[-1]) < 200
 
 
-def test_a_stopped_entry_has_not_touched_its_session(database):
+def test_a_stopped_entry_has_not_touched_its_session(sqlite):
     """The databases of two nodes at one index are equal, even if one of them stopped there."""
     log = opened()
     log.add(commands.add_item, name="nail")

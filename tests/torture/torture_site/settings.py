@@ -1,7 +1,6 @@
 """Settings of the nodes and clients of torture runs, with faults of disks and clocks on demand.
 
-RAFTLOG_ENGINE=raftlog.backends.sqlite3 replicates the writes of plain ORM code too. RAFTLOG_TORTURE_POSTGRESQL has
-the settings of a PostgreSQL database instead, as JSON.
+RAFTLOG_TORTURE_POSTGRESQL has the settings of a PostgreSQL database to use instead of SQLite, as JSON.
 """
 
 import json
@@ -15,17 +14,8 @@ from tests.torture.wrong_clocks import follow_file
 follow_file()
 meet_faults()
 INSTALLED_APPS = ["raftlog", "tests.torture.torture_site"]
-STOCK = "django.db.backends.sqlite3"
 DATABASES["default"] |= {
-    "ENGINE": os.environ.get("RAFTLOG_ENGINE", STOCK),
     "OPTIONS": {"init_command": "PRAGMA synchronous=NORMAL;"},
+    "CONN_MAX_AGE": None,  # close_old_connections() must not need a new connection to be fresh
 }
-if DATABASES["default"]["ENGINE"] == STOCK:
-    DATABASES["default"]["OPTIONS"] = {
-        "timeout": 20,
-        "transaction_mode": "IMMEDIATE",
-        "init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;",
-    }
-else:
-    DATABASES["default"]["CONN_MAX_AGE"] = None  # close_old_connections() must not need a new connection to be fresh
 DATABASES["default"] |= json.loads(os.environ.get("RAFTLOG_TORTURE_POSTGRESQL", "{}"))

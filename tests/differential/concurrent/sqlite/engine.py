@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.testing.cluster.cluster import Cluster
-from raftlog.testing.cluster.databases import REPLICATED, redirected, temporary_directory
+from raftlog.testing.cluster.databases import redirected, temporary_directory
 from tests.differential.concurrent.client import PATIENCE
 from tests.differential.concurrent.play import Record
 from tests.differential.concurrent.run import Choices
@@ -54,6 +54,6 @@ def opened() -> Iterator[Sqlite]:
         with redirected("default", template):
             schema.create()
             schema.reset()
-        with Cluster(3, timeout=PATIENCE, election_timeout=ELECTION_TIMEOUT, engine=REPLICATED) as cluster:
+        with Cluster(3, timeout=PATIENCE, election_timeout=ELECTION_TIMEOUT) as cluster:
             schema.create()
             yield Sqlite(cluster, template)
