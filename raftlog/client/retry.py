@@ -1,4 +1,8 @@
-"""`retry_on_conflict` retries a function after a conflict, as RetryConflictsMiddleware does for requests.
+"""Retries after a conflict.
+
+`retry()` is the only loop. Its callers decide what an attempt is and when to give up: `retry_on_conflict` and
+RetryConflictsMiddleware for a unit of work, the backends for a statement in autocommit mode, and the node for a
+command.
 
 Rule: retries.
 """
@@ -36,6 +40,22 @@ Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
 
 
+def retry(run: Callable[[int], Result], may_retry: Callable[[int, TransactionConflict], bool]) -> Result:
+    """Call `run` with the number of the attempt, from 1, until it raises no conflict or `may_retry` returns False."""
+    attempt = 1
+    while True:
+        try:
+            return run(attempt)
+        except TransactionConflict as conflict:
+            if not may_retry(attempt, conflict):
+                raise
+        attempt += 1
+
+
+class _MustRetry(TransactionConflict):
+    """The work has met a conflict, which it may have caught, and has had no irreversible effect."""
+
+
 def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
     """Decorate a function so that it is retried, for up to ten attempts, if one of its transactions conflicts.
 
@@ -71,8 +91,10 @@ def run_with_retries(work: Callable[[], Result], contention: Contention) -> Resu
     A conflict counts even if the work catches it, and returns a result or raises another exception instead.
     """
     saved: SavedFiles = {}
-    attempt = 1
-    while True:
+
+    def run(attempt: int) -> Result:
+        if attempt > 1:
+            pause(attempt - 1)
         with Effects(attempt, saved, contention) as this, writes_watched(this):
             try:
                 result = work()
@@ -88,8 +110,9 @@ def run_with_retries(work: Callable[[], Result], contention: Contention) -> Resu
             finally:
                 if this.has_conflicted and not this.count:
                     forget_keys(this.inserted)
-        pause(attempt)
-        attempt += 1
+        raise _MustRetry
+
+    return retry(run, lambda _, conflict: isinstance(conflict, _MustRetry))
 
 
 def refuse_inside_atomic(name: str) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from itertools import count
 from typing import Any, Final
 
 from django.db import Error as DatabaseError
@@ -17,7 +16,8 @@ from django.db import connections, transaction
 from psycopg.errors import SerializationFailure
 
 from raftlog.backends.postgresql.unblocker import Unblocker
-from raftlog.client.exceptions import NotReplicable, TransactionConflict, TransactionTooLarge
+from raftlog.client.exceptions import NotReplicable, TransactionTooLarge
+from raftlog.client.retry import retry
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.consensus.entries import HEADER_BYTES
@@ -99,13 +99,10 @@ class CommandRunner(Component):
 
 
 def _run_until_committed(connection: Any, entry: Entry) -> None:
-    for attempt in count(1):
-        try:
-            run_queued(connection, entry, registry, locks_tables=attempt > OPTIMISTIC_ATTEMPTS)
-            return
-        except TransactionConflict as error:
-            if not isinstance(error.__cause__, SerializationFailure):
-                raise
+    retry(
+        lambda attempt: run_queued(connection, entry, registry, locks_tables=attempt > OPTIMISTIC_ATTEMPTS),
+        lambda _, conflict: isinstance(conflict.__cause__, SerializationFailure),
+    )
 
 
 def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_tables: bool = False) -> None:

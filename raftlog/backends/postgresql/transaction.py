@@ -39,6 +39,7 @@ from raftlog.client.exceptions import (
     TransactionOutcomeUnknown,
     retry_error,
 )
+from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
 from raftlog.state_machine.commands.context import is_applying, runs_command
@@ -197,19 +198,23 @@ class Transaction(BaseTransaction):
 
     def alone(self, run: Callable[[], None]) -> None:
         """Run a statement in a transaction of its own. If the primary changes meanwhile, run it on the new one."""
+
+        def run_and_commit(attempt: int) -> None:
+            try:
+                with self.request():
+                    run()
+                self.commit()
+            finally:
+                self.rollback()
+
         with effects.own_retries():
-            for attempt in range(1, ATTEMPTS + 1):
-                try:
-                    with self.request():
-                        run()
-                    self.commit()
-                    return
-                except PrimaryLost as lost:
-                    is_cancelled = getattr(lost.__cause__, "sqlstate", "") == "57P01" and not self.router.has_moved()
-                    if attempt == ATTEMPTS or self.connection.closed or is_cancelled:
-                        raise
-                finally:
-                    self.rollback()
+            retry(run_and_commit, self._may_try_again)
+
+    def _may_try_again(self, attempt: int, conflict: TransactionConflict) -> bool:
+        if not isinstance(conflict, PrimaryLost) or attempt == ATTEMPTS or self.connection.closed:
+            return False
+        # A session that was terminated although the primary is the same was cancelled on purpose.
+        return getattr(conflict.__cause__, "sqlstate", "") != "57P01" or self.router.has_moved()
 
     # Commit
 

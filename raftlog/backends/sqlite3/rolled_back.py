@@ -19,6 +19,7 @@ from raftlog.client import effects
 from raftlog.client.exceptions import (
     TransactionConflict,
 )
+from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import lost
 from raftlog.state_machine.transactions import fragments
@@ -106,21 +107,14 @@ class RolledBackTransaction(BaseTransaction):
         """Run a statement in a transaction of its own, and retry it if it conflicts."""
         is_hot = has_large_values(parameters)  # those are costly to repeat
         with effects.own_retries():
-            for attempt in range(1, MAX_ATTEMPTS + 1):
-                try:
-                    self._run_alone(run, attempt + is_hot)
-                    return
-                except TransactionConflict:
-                    if attempt == MAX_ATTEMPTS or not self._may_try_again(attempt):
-                        raise
+            retry(lambda attempt: self._run_alone(run, attempt + is_hot), self._may_try_again)
 
     @abstractmethod
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
         """Begin, run and commit. From the second attempt on, the statement takes a lock."""
 
-    def _may_try_again(self, attempt: int) -> bool:
-        """Return whether to retry after a conflict. This may wait, so that the transactions do not collide again."""
-        return True
+    def _may_try_again(self, attempt: int, conflict: TransactionConflict) -> bool:
+        return attempt < MAX_ATTEMPTS
 
     def replay_in_entry(self, run: Callable[[], None]) -> None:
         """Run a statement that is replicated as SQL, which requires an exclusive lock (rule: schema entries)."""
