@@ -1,12 +1,27 @@
-"""Exceptions shared across raftlog. Those specific to transactions are in client/exceptions.py.
+"""All of raftlog's exceptions.
+
+Those of queries subclass Django's, but the Raft core imports this module without Django. They are therefore defined in
+client/exceptions.py, and imported from there on first use (PEP 562).
 
 Each docstring tells the code that catches the exception what happened. The code that raises it adds the remedy.
 """
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Callable
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
+
+if TYPE_CHECKING:
+    from raftlog.client.exceptions import *  # noqa: F403
+else:
+
+    def __getattr__(name):
+        if name[:1].isupper():  # the import system asks for names such as __path__, also without Django
+            found = getattr(importlib.import_module("raftlog.client.exceptions"), name, None)
+            if isinstance(found, type) and issubclass(found, RaftlogError):
+                return found
+        raise AttributeError(f"module 'raftlog.exceptions' has no attribute {name!r}")
 
 
 class RaftlogError(Exception):

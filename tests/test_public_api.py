@@ -48,7 +48,9 @@ assert_type(report(1), float | None)
 assert_type(leader.run(lambda lease: lease.name), str)
 buy.propose(item_id="3")  # arg-type
 cancel.with_options(timeout=2).propose(order=3)  # arg-type
+raftlog.exceptions.NoLeader, raftlog.exceptions.UniqueConflict
 raftlog.no_such_name  # attr-defined
+raftlog.exceptions.NoSuchError  # attr-defined
 """
 
 
@@ -75,6 +77,13 @@ def test_every_name_can_be_imported_before_django_is_set_up():
     ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=False)
     assert ended.returncode == 0, ended.stderr.decode()
     assert not hasattr(raftlog, "no_such_name")
+
+
+def test_every_exception_of_the_reference_can_be_imported_from_raftlog_exceptions():
+    page = (ROOT / "docs/reference/exceptions.md").read_text()
+    names = re.findall(r"^::: raftlog\.(?:client\.)?exceptions\.(\w+)$", page, re.M)
+    assert "UniqueConflict" in names
+    assert all(issubclass(getattr(raftlog.exceptions, name), raftlog.RaftlogError) for name in names)
 
 
 def test_every_name_is_in_the_reference():

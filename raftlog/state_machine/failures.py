@@ -231,6 +231,6 @@ def proposal_failure(outcome: Outcome) -> Exception:
     name, text = refusal_of(outcome)
     if outcome.status == REFUSED:
         return SessionExpired(f"{text}. Check the database for an earlier attempt before you retry")
-    kind = getattr(exceptions, name, NotProposed)
+    kind = vars(exceptions).get(name, NotProposed)
     is_known = isinstance(kind, type) and issubclass(kind, NotProposed) and kind is not NotLeader
     return kind(text) if is_known else NotProposed(text)

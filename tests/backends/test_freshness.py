@@ -18,6 +18,7 @@ from django.urls import path
 import raftlog
 from raftlog.admin.site import despite_outage
 from raftlog.client.effects import Effects
+from raftlog.exceptions import TransactionNotProposed
 from raftlog.runtime import clock
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
@@ -133,7 +134,11 @@ def test_a_failed_confirmation_is_asked_for_again(node):
     for _ in range(2):
         with pytest.raises(raftlog.ReadNotConfirmed, match="the node is not there"):
             Note.objects.count()
-    with pytest.raises(raftlog.TransactionNotProposed, match="the node is not there"), Effects(), transaction.atomic():
+    with (
+        pytest.raises(TransactionNotProposed, match="the node is not there"),
+        Effects(),
+        transaction.atomic(),
+    ):
         Note.objects.filter(text="none").update(text="x")
     node.unavailable = False
     assert read_twice() == (0, 0)
@@ -159,7 +164,7 @@ def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(no
         with transaction.atomic():
             read_twice()
         now[0] += 30
-        with pytest.raises(raftlog.TooStale, match="more than 30 s behind"):
+        with pytest.raises(raftlog.exceptions.TooStale, match="more than 30 s behind"):
             Note.objects.count()
     node.unavailable = True
     with raftlog.max_staleness(math.inf):

@@ -12,7 +12,7 @@ from raftlog.client import idempotent as idempotent_module
 from raftlog.client import propose
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict, TransactionOutcomeUnknown
-from raftlog.exceptions import IdempotencyKeyReused, InsideTransaction, InvalidArguments
+from raftlog.exceptions import IdempotencyKeyReused, InsideTransaction, InvalidArguments, WriteLockLost
 from raftlog.models import IdempotencyKey
 from raftlog.state_machine.commands import idempotency
 from raftlog.state_machine.commands.context import CommandContext, applying
@@ -288,7 +288,7 @@ def test_migrate_makes_the_table_of_idempotency_keys(make_database):
 def test_a_conflict_before_the_block_is_raised_even_if_the_key_was_used(hosts, monkeypatch):
     """A retry holds the write lock from its beginning, so its first read can report that the lock was lost."""
     add(hosts)
-    monkeypatch.setattr(idempotent_module, "log_time", Mock(side_effect=[raftlog.WriteLockLost("cut off"), 1, 1]))
-    with pytest.raises(raftlog.WriteLockLost, match="cut off"):
+    monkeypatch.setattr(idempotent_module, "log_time", Mock(side_effect=[WriteLockLost("cut off"), 1, 1]))
+    with pytest.raises(WriteLockLost, match="cut off"):
         add(hosts)
     assert add(hosts).is_repeat

@@ -15,7 +15,7 @@ EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], 
 
 VERDICTS = [
     (ApplyStatus.CONFLICT, raftlog.TransactionConflict),
-    (ApplyStatus.UNIQUE_CONFLICT, raftlog.UniqueConflict),
+    (ApplyStatus.UNIQUE_CONFLICT, raftlog.exceptions.UniqueConflict),
     (ApplyStatus.INTEGRITY, IntegrityError),
 ]
 

@@ -128,7 +128,7 @@ def test_linearizable_is_refused_inside_a_transaction_and_allowed_around_it(node
             if engine.startswith("raftlog."):  # it has no snapshot yet, as in a view under ATOMIC_REQUESTS
                 with barrier:
                     Note.objects.count()
-            with pytest.raises(raftlog.InsideTransaction, match="before the atomic block"), barrier:
+            with pytest.raises(raftlog.exceptions.InsideTransaction, match="before the atomic block"), barrier:
                 pytest.fail("entered")
 
 
@@ -139,7 +139,7 @@ def test_linearizable_is_refused_inside_a_command(node):
         try:
             with raftlog.linearizable():
                 pytest.fail("entered")
-        except raftlog.InsideTransaction as error:
+        except raftlog.exceptions.InsideTransaction as error:
             seen.append(str(error))
 
     HOOKS.append(hook)
@@ -193,19 +193,19 @@ def test_max_staleness_uses_one_answer_until_it_is_too_old(node, monkeypatch):
     with raftlog.max_staleness(10):
         pass
     now[0] += 1
-    with pytest.raises(raftlog.TooStale, match=r"last confirmed it 10\.5 s ago \(no leader") as caught:
+    with pytest.raises(raftlog.exceptions.TooStale, match=r"last confirmed it 10\.5 s ago \(no leader") as caught:
         raftlog.max_staleness(10).__enter__()
     assert caught.value.behind == 10.5
     with raftlog.max_staleness(11):
         pass
     node.unavailable = True
-    with pytest.raises(raftlog.TooStale, match="the node is not there"):
+    with pytest.raises(raftlog.exceptions.TooStale, match="the node is not there"):
         raftlog.max_staleness(10).__enter__()
 
 
 def test_max_staleness_raises_too_stale_in_a_process_without_an_answer(node):
     node.silent = True
-    with pytest.raises(raftlog.TooStale, match="never to this process") as caught:
+    with pytest.raises(raftlog.exceptions.TooStale, match="never to this process") as caught:
         raftlog.max_staleness(10, timeout=0.01).__enter__()
     assert caught.value.behind == float("inf")
 
@@ -226,7 +226,7 @@ def test_reads_inside_a_test_case_wait_for_nothing(tmp_path, django_db_blocker):
                     assert Note.objects.count() == 1
                 with transaction.atomic():
                     Note.objects.count()
-                    with pytest.raises(raftlog.InsideTransaction), raftlog.linearizable():
+                    with pytest.raises(raftlog.exceptions.InsideTransaction), raftlog.linearizable():
                         pytest.fail("entered")
 
         result = Inside().run()

@@ -452,7 +452,7 @@ def test_a_view_whose_command_was_not_proposed_can_be_repeated():
 
 
 def test_a_proposal_inside_a_transaction_names_non_atomic_requests():
-    with pytest.raises(raftlog.InsideTransaction, match="non_atomic_requests"), transaction.atomic():
+    with pytest.raises(raftlog.exceptions.InsideTransaction, match="non_atomic_requests"), transaction.atomic():
         propose.refuse_inside_transaction("default", "x")
 
 

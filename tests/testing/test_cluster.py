@@ -46,7 +46,7 @@ def test_a_killed_leader_is_replaced_and_catches_up_when_it_is_restarted(raft_cl
     assert cluster.leader() != killed
     add_item.propose(name="milk")
     Item.objects.create(name="salt")
-    with cluster.on(killed), pytest.raises(raftlog.NodeUnavailable, match=f"node {killed} is down"):
+    with cluster.on(killed), pytest.raises(raftlog.exceptions.NodeUnavailable, match=f"node {killed} is down"):
         add_item.propose(name="pepper")
     cluster.restart(killed)
     cluster.assert_equal()
@@ -139,7 +139,7 @@ def test_a_single_node_keeps_acknowledged_writes_when_it_is_killed(raft_cluster)
     for number in range(5):
         add_item.propose(name=f"item {number}")
     cluster.kill("a")
-    with pytest.raises(raftlog.NodeUnavailable):
+    with pytest.raises(raftlog.exceptions.NodeUnavailable):
         add_item.propose(name="tea")
     cluster.restart("a")
     add_item.propose(name="tea")

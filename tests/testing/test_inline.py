@@ -109,9 +109,9 @@ def test_a_failure_is_the_verdict_of_the_log_and_undoes_the_commands_changes(inl
 
 
 def test_a_transaction_of_the_projects_own_is_refused_as_in_production(inline):
-    with transaction.atomic(), pytest.raises(raftlog.InsideTransaction):
+    with transaction.atomic(), pytest.raises(raftlog.exceptions.InsideTransaction):
         add_item.propose(name="tea")
-    with pytest.raises(raftlog.InvalidArguments):
+    with pytest.raises(raftlog.exceptions.InvalidArguments):
         add_item.propose(nome="tea")
     assert inline.entries == []
 
@@ -120,7 +120,7 @@ def test_linearizable_reads_work_without_a_node(inline):
     add_item.propose(name="tea")
     with raftlog.linearizable():
         assert Item.objects.get().name == "tea"
-    with transaction.atomic(), pytest.raises(raftlog.InsideTransaction), raftlog.linearizable():
+    with transaction.atomic(), pytest.raises(raftlog.exceptions.InsideTransaction), raftlog.linearizable():
         pass
 
 
@@ -190,16 +190,16 @@ def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):
 
 
 def test_a_proposal_that_is_refused_did_nothing(inline):
-    inline.fail_next(raftlog.NoLeader, times=2)
+    inline.fail_next(raftlog.exceptions.NoLeader, times=2)
     for _ in range(2):
-        with pytest.raises(raftlog.NoLeader):
+        with pytest.raises(raftlog.exceptions.NoLeader):
             add_item.propose(name="tea")
     add_item.propose(name="tea")
     assert Item.objects.count() == 1
     with pytest.raises(TypeError, match="a proposal fails with NotProposed"):
         inline.fail_next(ValueError)
     with pytest.raises(ValueError, match="nothing was done"):
-        inline.fail_next(raftlog.NoLeader, applied=True)
+        inline.fail_next(raftlog.exceptions.NoLeader, applied=True)
 
 
 def test_a_conflict_meets_the_next_commit_and_the_projects_retry(replicated_inline):
@@ -216,7 +216,7 @@ def test_a_conflict_meets_the_next_commit_and_the_projects_retry(replicated_inli
     assert len(attempts) == 3
     assert [item.name for item in Item.objects.all()] == ["attempt 3"]
 
-    replicated_inline.fail_next(raftlog.UniqueConflict)
+    replicated_inline.fail_next(raftlog.exceptions.UniqueConflict)
     with pytest.raises(IntegrityError), transaction.atomic():
         Item.objects.create(name="other")
     assert Item.objects.count() == 1
@@ -283,7 +283,7 @@ def test_inline_restores_everything_at_its_end(db):
     assert (propose._process.factory, propose._process.session) == before
     assert "commit" not in vars(connection)
     assert connection.execute_wrappers == []
-    with pytest.raises(raftlog.InsideTransaction, match="raft_inline"):
+    with pytest.raises(raftlog.exceptions.InsideTransaction, match="raft_inline"):
         add_item.propose(name="milk")
 
 
@@ -305,6 +305,6 @@ class InlineCaseTest(RaftInlineTestCase):
 
 class MixinTest(RaftInlineMixin, TestCase):
     def test_the_mixin_works_with_any_test_case(self):
-        self.raft_inline.fail_next(raftlog.Overloaded)
-        with pytest.raises(raftlog.Overloaded):
+        self.raft_inline.fail_next(raftlog.exceptions.Overloaded)
+        with pytest.raises(raftlog.exceptions.Overloaded):
             add_item.propose(name="tea")

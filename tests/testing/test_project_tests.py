@@ -114,7 +114,7 @@ connection.cursor().execute("SELECT 1")
 """,
     "without_database.py": """
 from django.test import SimpleTestCase
-from raftlog import NodeUnavailable
+from raftlog.exceptions import NodeUnavailable
 from shop.commands import rename
 
 class NoDatabase(SimpleTestCase):

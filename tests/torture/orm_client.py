@@ -177,7 +177,8 @@ class Worker:
         """Call the function, and record its outcome. Raises TransactionConflict."""
         from django.db.utils import OperationalError
 
-        from raftlog import DatabaseLocked, NotProposed, OutcomeUnknown, ReadNotConfirmed, TransactionConflict
+        from raftlog import NotProposed, OutcomeUnknown, ReadNotConfirmed, TransactionConflict
+        from raftlog.exceptions import DatabaseLocked
 
         try:
             output = function()
@@ -201,7 +202,7 @@ class Worker:
 
         try:
             raftlog.outcome(proposal_id, ASK_TIMEOUT)
-        except (raftlog.OutcomeUnknown, raftlog.SessionExpired):
+        except (raftlog.OutcomeUnknown, raftlog.exceptions.SessionExpired):
             return records.UNANSWERED, None
         except raftlog.TransactionConflict:
             return records.NOTHING, CONFLICT

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog import WriteLockLost
+from raftlog.exceptions import WriteLockLost
 from tests.backends.cluster import Cluster
 
 

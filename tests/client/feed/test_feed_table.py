@@ -90,7 +90,7 @@ def test_a_reader_gets_a_reset_after_a_time_without_the_feed(any_node, settings)
     Article.objects.create(title="ale")
     saved = changes_after(0)[-1].index
     restarted(any_node, settings, 0)
-    with pytest.raises(raftlog.ChangeFeedOff, match="has no change feed"):
+    with pytest.raises(raftlog.exceptions.ChangeFeedOff, match="has no change feed"):
         changes_after(saved)
     Article.objects.create(title="beer")
     restarted(any_node, settings, 100)
@@ -129,7 +129,7 @@ def test_a_reader_waits_for_the_feed_of_a_database_that_was_just_installed(node,
     assert not lacking
     monkeypatch.setattr(reading, "PATIENCE", 0.03)
     lacking += [True] * 1000
-    with pytest.raises(raftlog.ChangeFeedOff):
+    with pytest.raises(raftlog.exceptions.ChangeFeedOff):
         next(raftlog.changes(saved, timeout=5))
 
 

@@ -37,7 +37,7 @@ def work(name, count):
         token = f"{name}-{tries}"
         try:
             acknowledged[token] = (by_command if tries % 2 else by_transaction)(token)
-        except (raftlog.ProposalError, OperationalError) as error:
+        except (raftlog.exceptions.ProposalError, OperationalError) as error:
             unsure += isinstance(error, raftlog.OutcomeUnknown)
             clock.sleep(0.05)
     return {"acknowledged": acknowledged, "unsure": unsure}

@@ -117,7 +117,7 @@ try:
         Item.objects.create(name="held")
         print("holds it", flush=True)
         input()
-except raftlog.WriteLockLost:
+except raftlog.exceptions.WriteLockLost:
     print("lost")
 """
     holder = subprocess.Popen(

@@ -13,7 +13,7 @@ from django.db import OperationalError
 
 from demo_site.bank.commands import NotEnoughMoney, transfer
 from demo_site.bank.payments import pay
-from raftlog import ProposalError
+from raftlog.exceptions import ProposalError
 from raftlog.runtime import clock
 
 RETRY_TIMEOUT = 60.0  # seconds to keep retrying a write while the node is down or the cluster has no quorum
