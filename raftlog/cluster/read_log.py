@@ -12,6 +12,7 @@ from functools import cache
 from typing import Any, Final
 
 import msgspec
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 
 from raftlog.cluster.ask import connect, fetch_status
@@ -150,7 +151,7 @@ def columns_of(alias: str) -> Iterator[ColumnsOf]:
     errors = connections[alias].Database.Error, DatabaseError  # type: ignore[attr-defined]
     with contextlib.ExitStack() as stack:
         reader = None
-        with contextlib.suppress(*errors):
+        with contextlib.suppress(*errors, ImproperlyConfigured):  # a log can be read without its database
             reader = stack.enter_context(contextlib.closing(port_of(connections[alias]).table_reader()))
 
         @cache

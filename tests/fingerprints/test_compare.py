@@ -1,7 +1,7 @@
 """The majority decides which node has diverged. Here one node compares itself with given answers of others."""
 
 import types
-from unittest.mock import Mock
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -51,7 +51,7 @@ def made(voters, peers, value=A, monkeypatch=None):
         return {"applied": 11, "value": there, "since": 0, "at": at, "differences": {}, "diverged": ""} | changes
 
     comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
-    monkeypatch.setattr(comparison, "open_reader", Mock)
+    monkeypatch.setattr(comparison, "open_reader", MagicMock)
     return comparison, reported
 
 

@@ -203,7 +203,7 @@ def test_files_are_adopted_backed_up_and_restored_to_a_point_in_time(tmp_path):
         (node.directory / "media/old").mkdir(parents=True)
         (node.directory / "media/old/photo").write_text("adopted")
         node.environment["TEST_STOCK"] = "1"
-        node.manage("migrate", "shelf", "0001")
+        node.manage("migrate", "shelf", "0001", "--skip-checks")
         del node.environment["TEST_STOCK"]
         node.manage("raft", "init", "--adopt", "--noinput")
         shell = Shell(node, stack)
