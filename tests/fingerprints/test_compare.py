@@ -52,6 +52,7 @@ def made(voters, peers, value=A, monkeypatch=None):
 
     comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
     monkeypatch.setattr(comparison, "open_reader", MagicMock)
+    monkeypatch.setattr(comparison, "_diagnoser", lambda reader: Comparison._diagnoser(comparison, None))  # no rows
     return comparison, reported
 
 

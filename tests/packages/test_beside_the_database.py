@@ -182,6 +182,7 @@ class Answer(DBView):
 
 def test_view_migrations_for_the_stock_engine_are_stopped_and_the_remedy_creates_the_view(project, tmp_path):
     settings = "DATABASES['default']['ENGINE'] = os.environ.get('ENGINE', DATABASES['default']['ENGINE'])\n"
+    settings += "SILENCED_SYSTEM_CHECKS = ['raftlog.E024']\n"  # the migration dates from before raftlog
     host = project("django-db-views==0.1.14 six", ["django_db_views"], VIEW, settings, hosts=1)["a"]
     host.environment["ENGINE"] = "django.db.backends.sqlite3"
     host.manage("makeviewmigrations", "shop")

@@ -50,3 +50,4 @@ INSTALLED_APPS = [
     *PACKAGE_APPS,
     "raftlog",  # also in the stock run, because it adds permissions and content types
 ]
+SILENCED_SYSTEM_CHECKS = [*globals().get("SILENCED_SYSTEM_CHECKS", []), "raftlog.E024"]  # for the stock run
