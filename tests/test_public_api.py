@@ -20,7 +20,7 @@ from raftlog.contrib import leader, sequences
 
 @raftlog.command
 def buy(ctx: raftlog.CommandContext, item_id: int, *, quantity: int = 1) -> str:
-    return f"{sequences.draw(ctx, 'order')} at {ctx.now}"
+    return f"{sequences.allocate(ctx, 'order')} at {ctx.now}"
 
 
 @raftlog.command(raises=[KeyError])

@@ -11,7 +11,7 @@ from raftlog.runtime import clock
 
 PEOPLE = ("Ada", "Ben", "Cleo", "Dan", "Eve", "Finn")
 OPENING_BALANCE = 100_00  # cents
-PATIENCE = 12.0  # seconds that a single payment waits for a leader and its outcome
+WAIT_TIMEOUT = 12.0  # seconds that a single payment waits for a leader and its outcome
 FIRST_PAYMENTS = 24  # in quick succession, so that there is a log to look at
 PAUSES = {"live": 0.15, "slow": 3.5 * FLIGHT, "steps": 0.0}  # seconds between two payments
 
@@ -72,7 +72,7 @@ class Visitors:
         amount = random.randint(1, 9) * 100
         return {"source": source, "target": target, "amount": amount, "reference": f"transfer-{next(self._numbers)}"}
 
-    async def pay(self, node_id: str, timeout: float = PATIENCE) -> str:
+    async def pay(self, node_id: str, timeout: float = WAIT_TIMEOUT) -> str:
         [answer] = await self.pay_many(node_id, 1, timeout)
         return answer
 
@@ -102,7 +102,7 @@ class Visitors:
     async def _pay_in(self, name: str, node_id: str) -> None:
         say = self.room.story.say
         say(f"{name} deposits 10 at {node_id}.")
-        [answer] = await self._pay_all(node_id, "pay_in", [{"name": name, "amount": 10_00}], PATIENCE)
+        [answer] = await self._pay_all(node_id, "pay_in", [{"name": name, "amount": 10_00}], WAIT_TIMEOUT)
         if answer == "done":
             say(f"{name} is told: your deposit is safe. A majority has it on disk.")
         elif answer == "refused":

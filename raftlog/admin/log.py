@@ -27,8 +27,8 @@ from raftlog.state_machine.failures import decode_failure, refusal_of
 from raftlog.state_machine.transactions.certify import decode_apply_result
 
 PAGE_ENTRIES: Final = 50
-LOOKED_THROUGH: Final = 5_000  # entries searched for one filtered page
-LOOKED_BYTES: Final = 8 << 20  # bytes of entries searched for one page; at least one entry is always read
+SCANNED_ENTRIES: Final = 5_000  # entries searched for one filtered page
+SCANNED_BYTES: Final = 8 << 20  # bytes of entries searched for one page; at least one entry is always read
 DETAILS: Final = 20_000  # characters of one entry's details
 STATUS: Final = {APPLIED: "applied", FAILED: "failed"}
 
@@ -72,17 +72,17 @@ def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
     with contextlib.closing(NodeSource(settings)) as source, columns_of(settings.database) as columns:
         reader = PublicReader(source, columns, arguments=True)
         last = min(form.cleaned_data["before"] or source.last_index, source.last_index)
-        window = LOOKED_THROUGH if form.is_filtered else PAGE_ENTRIES
+        window = SCANNED_ENTRIES if form.is_filtered else PAGE_ENTRIES
         first = max(source.first_index, last - window + 1)
-        entries, looked_to = newest_within(reader, form.matches, first, last, LOOKED_BYTES)
-        older = looked_to - 1
+        entries, scanned_to = newest_within(reader, form.matches, first, last, SCANNED_BYTES)
+        older = scanned_to - 1
         bounds = {
             "first_index": source.first_index,
             "last_index": source.last_index,
             "commit_index": source.commit_index,
-            "looked_at": (older + 1, last),
-            "stopped_by_size": len(entries) < PAGE_ENTRIES and looked_to > first,
-            "looked_bytes": LOOKED_BYTES,
+            "scanned": (older + 1, last),
+            "stopped_by_size": len(entries) < PAGE_ENTRIES and scanned_to > first,
+            "scanned_bytes": SCANNED_BYTES,
             "older": older if older >= source.first_index else None,
             "newest": last == source.last_index,
         }

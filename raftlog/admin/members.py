@@ -71,7 +71,7 @@ class Change:
             raise ConfigurationChangeRefused(message % {"action": action, "actions": ", ".join(ACTIONS)})
         self.action = action
         self.node_id = str(data.get("node_id", ""))
-        self.cluster = Cluster(load_settings(), patience=LEADER_TIMEOUT)
+        self.cluster = Cluster(load_settings(), leader_timeout=LEADER_TIMEOUT)
         self.before = self.cluster.configuration
         self._names = {"node": self.node_id, "by": str(data.get("by", ""))}
         self.title = _(ACTIONS[action]) % self._names

@@ -65,7 +65,7 @@ class BaseAltering(ABC):
         after = self._applier.schema.definitions()
         return {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
 
-    def settle(self) -> tuple[list[Altered], list[KeptTable]]:
+    def classify(self) -> tuple[list[Altered], list[KeptTable]]:
         """Return the tables that were altered, created or dropped: those that need no reading, and the others."""
         schema, before = self._applier.schema, self._before or {}
         schema.forget()
@@ -90,7 +90,7 @@ class BaseAltering(ABC):
     ) -> ApplyResult:
         """Apply the entry as every host will, then roll it back. Raises the database's own errors.
 
-        This adds the result of settle() to the write set, with the rows that the altered tables must contain. Call it
+        This adds the result of classify() to the write set, with the rows that the altered tables must contain. Call it
         outside a transaction, holding the host's write lock.
         """
         write_set.altered = unread + [table.altered(None) for table in kept]

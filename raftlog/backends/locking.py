@@ -49,7 +49,7 @@ class TransactionWriteLock:
         return self._own or self._schema_lock
 
     @property
-    def is_settled(self) -> bool:
+    def is_requested(self) -> bool:
         """Whether take() would do nothing, because the lock was already requested or is not needed."""
         return self._was_asked or self.has_schema_lock or self.is_exempt or self._log.holds_write_lock
 
@@ -66,7 +66,7 @@ class TransactionWriteLock:
 
     def take(self, *, is_schema_lock: bool = False) -> None:
         """Take the lock until the transaction ends."""
-        if self.is_settled:
+        if self.is_requested:
             return
         self._own = self._take(is_schema_lock=is_schema_lock)
         self._was_asked = True
@@ -103,7 +103,7 @@ class TransactionWriteLock:
 
     def lock_schema(self) -> None:
         """Take the schema lock until unlock_schema()."""
-        if not self.is_settled:
+        if not self.is_requested:
             self._schema_lock = self._take(is_schema_lock=True)
             self.has_schema_lock = True
 

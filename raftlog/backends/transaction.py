@@ -63,7 +63,7 @@ class BaseTransaction(ABC):
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
         self.manual = False
         self.state = State.IDLE
-        # The bytes by which statements that every host replays have enlarged the database, if _gather() can tell.
+        # The bytes by which statements that every host replays have enlarged the database, if _collect() can tell.
         self.growth = 0
         # Why the state is DEAD, or None in any other state.
         self._death: Exception | None = None

@@ -34,7 +34,7 @@ from raftlog.consensus.state import HardState
 from raftlog.exceptions import StorageError
 from raftlog.runtime import clock
 from raftlog.snapshots.media import adopt_files, check_root, existing_files
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.files.media import Media, is_configured
 from raftlog.state_machine.transactions.table_schema import OWN_TABLES
@@ -103,7 +103,7 @@ def adopt(settings: Settings) -> Configuration:
 
 
 def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) -> None:
-    found = look(alias)
+    found = inspect_database(alias)
     if found.cluster_id == configuration.cluster_id and found.applied_index > 1:
         raise BackupError(
             f"DATABASES[{alias!r}] is already replicated (entry {found.applied_index} of cluster {found.cluster_id}): "

@@ -17,12 +17,12 @@ from raftlog.cluster.survivors import Survivor, SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server, configuration_from_data
 from raftlog.exceptions import RaftlogError
-from raftlog.snapshots.unreplicated import Found, look
+from raftlog.snapshots.unreplicated import Found, inspect_database
 
 
 def reasons_to_be_behind(settings: Settings) -> list[str]:
     """Return the reasons why the database is, or may be, behind the cluster. This host's node must be stopped."""
-    found = look(settings.database)
+    found = inspect_database(settings.database)
     if not found.applied_index:
         return []
     own = _own_log(settings, found)

@@ -19,7 +19,7 @@ from django.db import connections
 from raftlog.conf import Settings
 from raftlog.runtime import clock
 from raftlog.snapshots.file import rename_durably
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.storage.data_directory import LOCK
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -84,7 +84,7 @@ def keep_database(settings: Settings, stamp: str) -> list[str]:
     connection = connections[settings.database]
     if connection.vendor == "sqlite":
         return empty_database(settings, stamp)
-    if not look(settings.database).tables:
+    if not inspect_database(settings.database).tables:
         return []
     _dump(settings.database, target := _dump_path(settings, stamp))
     return [f"a copy of DATABASES[{settings.database!r}] is now in {target} (restore it with pg_restore)"]

@@ -21,7 +21,7 @@ from raftlog.cluster.survivors import SurvivorError, read_directory
 from raftlog.conf import Settings
 from raftlog.consensus.entries import COMMAND, FILE, SCHEMA, TRANSACTION
 from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
-from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, look
+from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, inspect_database
 from raftlog.state_machine.failures import is_damage
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import Storage
@@ -46,7 +46,7 @@ def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -
     """
     alias = settings.database
     try:
-        found = _look(alias)
+        found = _inspect(alias)
         if not found.tables:
             return Loss()
         if not found.applied_index:
@@ -68,7 +68,7 @@ def rows_that_no_member_has(settings: Settings) -> Loss:
     """
     alias = settings.database
     try:
-        found = _look(alias)
+        found = _inspect(alias)
         if not found.tables:
             return Loss()
         member = find_member(settings)
@@ -86,7 +86,7 @@ def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
     if is_damage(error):
         return Loss()
     try:
-        return _all(alias, _look(alias).tables, f"they could not be compared ({error})")
+        return _all(alias, _inspect(alias).tables, f"they could not be compared ({error})")
     except DjangoDatabaseError as again:
         raise BackupError(
             f"the rows of DATABASES[{alias!r}] cannot be counted: {again}. Nothing was changed. "
@@ -94,9 +94,9 @@ def _not_compared(alias: str, error: DjangoDatabaseError) -> Loss:
         ) from again
 
 
-def _look(alias: str) -> Found:
-    """Like look(), but ignore the migrations table, which every migrated database has."""
-    found = look(alias)
+def _inspect(alias: str) -> Found:
+    """Like inspect_database(), but ignore the migrations table, which every migrated database has."""
+    found = inspect_database(alias)
     return found._replace(
         tables=[(schema, name) for schema, name in found.tables if name != MigrationRecorder.Migration._meta.db_table]
     )
@@ -155,7 +155,7 @@ def entries_not_applied(settings: Settings) -> Loss:
     except (StorageError, OSError):
         return Loss()
     with contextlib.closing(log):
-        applied = look(settings.database).applied_index
+        applied = inspect_database(settings.database).applied_index
         count = count_writes_after(log, applied)
         text = f"{count:,} write{'s' * (count != 1)} in the log, after entry {applied}, not applied to the database"
         return Loss(count, text) if count else Loss()

@@ -15,7 +15,7 @@ from raftlog.runtime.component import Component, request
 
 INTERVAL: Final = 60.0  # seconds between listings
 UNFORMED_INTERVAL: Final = 0.5  # seconds between checks for whether the cluster has an ID
-LOOK_FOR_BACKUPS: Final = "look_for_backups"
+LIST_BACKUPS: Final = "list_backups"
 
 
 class NewestBackup(Component):
@@ -35,8 +35,8 @@ class NewestBackup(Component):
     def status(self) -> dict[str, Any]:
         return {"last_backup": {"made_at": self._made_at, "error": self._error}}
 
-    @request(LOOK_FOR_BACKUPS)
-    def look_now(self, arguments: object = None) -> None:
+    @request(LIST_BACKUPS)
+    def list_now(self, arguments: object = None) -> None:
         self._due.set()
 
     def ask_to_stop(self) -> None:
@@ -51,12 +51,12 @@ class NewestBackup(Component):
         while not self.stopping.is_set():
             if cluster_id := self._cluster_id():
                 set_status("listing the backups")
-                self._look(cluster_id)
+                self._list(cluster_id)
             set_status("waiting to list the backups")
             if self._due.wait(INTERVAL if cluster_id else UNFORMED_INTERVAL):
                 self._due.clear()
 
-    def _look(self, cluster_id: str) -> None:
+    def _list(self, cluster_id: str) -> None:
         try:
             storage = open_storage_named(self._settings.backup_storage)
             found = BackupStore(storage, self._settings.cluster, cluster_id).snapshots()

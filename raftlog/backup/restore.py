@@ -31,7 +31,7 @@ from raftlog.consensus.entries import FEATURE_VERSION, EntryBatch
 from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.media import ATTACHMENT, check_root, unpack_files
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.state_machine import features
 from raftlog.state_machine.files.catalog import has_catalog
 from raftlog.state_machine.files.media import Media
@@ -167,7 +167,7 @@ def refuse_data(settings: Settings) -> None:
     found = []
     if (settings.data_dir / METADATA).exists():
         found.append(f"a node's data directory in {settings.data_dir}")
-    if look(settings.database).tables:
+    if inspect_database(settings.database).tables:
         found.append(f"tables in DATABASES[{settings.database!r}]")
     if found:
         raise BackupError(f"this host has {' and '.join(found)}: pass --replace to move them aside first")

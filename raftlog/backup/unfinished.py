@@ -11,7 +11,7 @@ from raftlog.backup.elsewhere import changed_by_others
 from raftlog.conf import Settings
 from raftlog.exceptions import StorageError
 from raftlog.snapshots.file import SnapshotHeader
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.storage.data_directory import load_metadata
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -20,7 +20,7 @@ def is_installed(settings: Settings, header: SnapshotHeader) -> bool:
     """Return whether the database is an unmodified copy of this snapshot, so that replacing it loses nothing."""
     alias = settings.database
     try:
-        found = look(alias)
+        found = inspect_database(alias)
         if found.position() != (header.cluster_id, header.index, header.term):
             return False
         return not changed_by_others(alias, found.tables)

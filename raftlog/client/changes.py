@@ -31,7 +31,7 @@ from raftlog.state_machine.metadata.changes import NAMES, Group, Stretch, read_f
 logger = logging.getLogger("raftlog.feed")
 
 CHUNK: Final = 256  # rows read from the feed table at a time
-PATIENCE: Final = 10.0  # seconds that the feed may be missing before ChangeFeedOff is raised
+FEED_TIMEOUT: Final = 10.0  # seconds that the feed may be missing before ChangeFeedOff is raised
 RETRY: Final = 0.2  # seconds between attempts to read an unavailable database
 # The polling interval in seconds. It grows from the first value to the second while nothing changes.
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.01, 0.1
@@ -232,7 +232,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
             'RAFTLOG["CHANGE_FEED_ENTRIES"] = 0, or was not restarted after an upgrade. '
             "Check the settings and restart the node"
         )
-        if self._timeout == 0 or now - self._without_feed_since > PATIENCE:
+        if self._timeout == 0 or now - self._without_feed_since > FEED_TIMEOUT:
             raise ChangeFeedOff(text)
         self._note_read_error(text)
 

@@ -100,7 +100,7 @@ class Request:
                 f"the idempotency key {self.key!r} is in use by a concurrent transaction. Retry this transaction"
             ) from error
 
-    def _settle(self) -> None:
+    def _decode_result(self) -> None:
         """Decode the recorded result. The first run gets it too, so that it sees the same value as a repeat."""
         if not self._is_discarded or self.is_repeat:
             self.result = codec.decode(self._recorded)
@@ -230,7 +230,7 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Reques
     except TransactionConflict:
         if not (has_begun and is_outermost and request._find()):
             raise
-    request._settle()
+    request._decode_result()
     if is_outermost and not request.is_repeat and request._keyed.digest[0] < 256 // idempotency.FORGET_EVERY:
         _forget_expired(alias)
 

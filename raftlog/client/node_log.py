@@ -21,7 +21,7 @@ from raftlog.client.waits import Wait, WaitEvent
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
-from raftlog.coordinator.messages import Draw, DrawnKeys, RowName
+from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
@@ -30,7 +30,7 @@ from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply
 from raftlog.state_machine.transactions.write_set import WriteSet
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
-MAX_DRAWING = 8  # concurrent requests for keys per process; further threads wait here
+MAX_ALLOCATING = 8  # concurrent requests for keys per process; further threads wait here
 
 
 class NodeLog:
@@ -47,7 +47,7 @@ class NodeLog:
         forks.in_child(self._start_over)
 
     def _start_over(self) -> None:
-        self._drawing = threading.BoundedSemaphore(MAX_DRAWING)
+        self._allocating = threading.BoundedSemaphore(MAX_ALLOCATING)
 
     def commit(self, write_set: WriteSet, body: bytes, applier: object, lock: HeldWriteLock | None) -> ApplyResult:
         if write_set.is_fragment:
@@ -91,15 +91,15 @@ class NodeLog:
         return self._write_locks.lock_rows(user, rows, min(timeout, self.timeout))
 
     @forks.using_node
-    def draw_keys(self, draw: Draw) -> DrawnKeys:
+    def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         reason = f"no leader has answered after {self.timeout:g} s"
         try:
-            with Wait(WaitEvent.KEYS), self._drawing:
-                keys = propose.current_session().proposer.draw_keys(draw, self.timeout)
+            with Wait(WaitEvent.KEYS), self._allocating:
+                keys = propose.current_session().proposer.allocate_keys(key_request, self.timeout)
         except RaftlogError as error:
             keys, reason = None, str(error)
         if keys is None:
-            text = f"nothing was done: there are no primary keys for {draw.table}: {reason}. Try again"
+            text = f"nothing was done: there are no primary keys for {key_request.table}: {reason}. Try again"
             failure = TransactionNotProposed(text)
             effects.note_failure(failure)
             raise failure
@@ -136,7 +136,7 @@ class NodeLog:
         """Propose an entry and wait for it. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
         try:
-            outcome = propose.EntryProposal(body, self.timeout, kind, reserved, is_patient=True).propose()
+            outcome = propose.EntryProposal(body, self.timeout, kind, reserved, waits_for_progress=True).propose()
             return apply_result_of(outcome)
         except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
             effects.note_failure(failure)

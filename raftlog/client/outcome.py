@@ -32,7 +32,7 @@ CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host 
 def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
     """Return the result of a proposal that raised `OutcomeUnknown`, as far as this host's database knows it.
 
-    To settle the outcome of a command, propose it again with the same ID: `buy.with_options(proposal_id=…).propose(…)`.
+    To learn the outcome of a command, propose it again with the same ID: `buy.with_options(proposal_id=…).propose(…)`.
 
     Args:
         proposal_id: The `proposal_id` attribute of the exception.

@@ -187,7 +187,7 @@ class EntryProposal:
     Args:
         timeout: Seconds for all attempts together.
         reserved: Returns the sequence number reserved for this entry in a session, or 0 if there is none.
-        is_patient: Whether the timeout stops applying once the entry is committed. See ClientSession.wait().
+        waits_for_progress: Whether the timeout stops applying once the entry is committed. See ClientSession.wait().
     """
 
     def __init__(
@@ -197,10 +197,10 @@ class EntryProposal:
         kind: int = COMMAND,
         reserved: Callable[[ClientSession], int] | None = None,
         *,
-        is_patient: bool = False,
+        waits_for_progress: bool = False,
     ) -> None:
         self._timeout = timeout
-        self._is_patient = is_patient
+        self._waits_for_progress = waits_for_progress
         self._body = body
         self._kind = kind
         self._reserved = reserved
@@ -209,12 +209,14 @@ class EntryProposal:
     def _remaining(self) -> float:
         return max(self._deadline - clock.monotonic(), 0.001)
 
-    def _patience(self) -> float:
+    def _answer_timeout(self) -> float:
         """Return the seconds to wait for an answer, which is slightly longer than the node itself waits."""
         return self._remaining() + ANSWER_GRACE
 
     def _wait(self, pending: Pending) -> Outcome | None:
-        return pending.session.wait(pending, pending.sequence, self._remaining(), is_patient=self._is_patient)
+        return pending.session.wait(
+            pending, pending.sequence, self._remaining(), waits_for_progress=self._waits_for_progress
+        )
 
     @forks.using_node
     def propose(self) -> Outcome:
@@ -232,8 +234,8 @@ class EntryProposal:
         for _ in range(2):
             pending = await _without_blocking(self._submit)
             try:
-                if not self._is_patient:
-                    await pending.wait_async(self._patience())
+                if not self._waits_for_progress:
+                    await pending.wait_async(self._answer_timeout())
                 elif await pending.wait_async(self._remaining()) is None:
                     await asyncio.to_thread(self._wait, pending)
             finally:  # also when the task is cancelled
@@ -245,19 +247,19 @@ class EntryProposal:
     @forks.using_node
     def propose_again(self, proposal_id: str) -> Outcome:
         """Propose the entry with the ID of an earlier attempt, and block. Raises OutcomeUnknown, SessionExpired."""
-        return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._patience()))
+        return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._answer_timeout()))
 
     async def propose_again_async(self, proposal_id: str) -> Outcome:
         """Asynchronous version of propose_again()."""
         answer = await _without_blocking(self._repeat, proposal_id)
-        return self._repeated(proposal_id, await answer.wait_async(self._patience()))
+        return self._repeated(proposal_id, await answer.wait_async(self._answer_timeout()))
 
     def _submit(self) -> Pending:
         """Propose the entry without waiting for its outcome, opening the session first if necessary."""
         session = _process.session or _process.current()
         if not session.is_open:
-            session.open(self._remaining(), is_patient=self._is_patient)
-            if self._is_patient:  # the session may have waited behind a migration
+            session.open(self._remaining(), waits_for_progress=self._waits_for_progress)
+            if self._waits_for_progress:  # the session may have waited behind a migration
                 self._deadline = clock.monotonic() + self._timeout
         reserved = self._reserved(session) if self._reserved is not None else 0
         return session.submit(self._body, self._remaining(), self._kind, reserved=reserved)
@@ -297,7 +299,7 @@ class EntryProposal:
             raise _still_unknown(refusal_of(outcome)[1], proposal_id)
         session = _process.session
         if outcome.status != UNKNOWN and session is not None and session.session_id == session_id:
-            session.settled(sequence)
+            session.mark_resolved(sequence)
         return outcome
 
 
@@ -341,7 +343,7 @@ def _entry(
     seconds = default_timeout if timeout is None else timeout
     if not 0 < seconds <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
-    return EntryProposal(body, seconds, is_patient=timeout is None)
+    return EntryProposal(body, seconds, waits_for_progress=timeout is None)
 
 
 def refuse_inside_transaction(alias: str, name: str) -> None:

@@ -41,7 +41,9 @@ class ServerLog(NodeLog):
             pending = session.submit(body, self.timeout, kind)
         except NotProposed as error:
             raise TransactionNotProposed(f"nothing was done: {error}") from error
-        outcome = session.wait(pending, pending.sequence, self.timeout, is_patient=True) or session.give_up(pending)
+        outcome = session.wait(pending, pending.sequence, self.timeout, waits_for_progress=True) or session.give_up(
+            pending
+        )
         if outcome.status == REFUSED:  # the session has expired
             self._session = ClientSession(session.proposer)
         return apply_result_of(outcome)

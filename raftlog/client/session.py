@@ -82,20 +82,22 @@ class ClientSession:
         self.is_open = False
         self.used_at = clock.monotonic()  # when it last proposed
 
-    def wait(self, answer: PendingAnswer[Result], sequence: int, timeout: float, *, is_patient: bool) -> Result | None:
+    def wait(
+        self, answer: PendingAnswer[Result], sequence: int, timeout: float, *, waits_for_progress: bool
+    ) -> Result | None:
         """Wait for the answer to one of this session's proposals. Return None on timeout.
 
-        If `is_patient` is true and the entry is committed by then, keep waiting as long as the node makes progress.
+        With `waits_for_progress`, a committed entry is awaited for as long as the node makes progress.
         """
         gives_up_at = clock.monotonic() + timeout + ANSWER_GRACE
-        if is_patient and answer.wait(timeout) is None:
-            key, patience = proposal_key(self.session_id, sequence), ANSWER_GRACE
-            while answer.result is None and self.proposer.is_being_applied(key, patience):
+        if waits_for_progress and answer.wait(timeout) is None:
+            key, poll_timeout = proposal_key(self.session_id, sequence), ANSWER_GRACE
+            while answer.result is None and self.proposer.is_being_applied(key, poll_timeout):
                 answer.wait(ASK_INTERVAL)
-                gives_up_at, patience = clock.monotonic() + ANSWER_GRACE, BUSY_NODE_TIMEOUT
+                gives_up_at, poll_timeout = clock.monotonic() + ANSWER_GRACE, BUSY_NODE_TIMEOUT
         return answer.result or answer.wait(gives_up_at - clock.monotonic())
 
-    def open(self, timeout: float, *, is_patient: bool = False) -> None:
+    def open(self, timeout: float, *, waits_for_progress: bool = False) -> None:
         """Open the session through the log unless it is already open. Blocks like wait().
 
         Raises NotProposed, because the caller's command has not been proposed at this point.
@@ -107,7 +109,9 @@ class ClientSession:
             f"no session could be opened within {timeout:.3g} s; nothing was done. Try again, and see `raft status`"
         )
         while not self._opening.acquire(timeout=timeout):
-            if not is_patient or not self.proposer.is_being_applied(proposal_key(self.session_id, 0), ANSWER_GRACE):
+            if not waits_for_progress or not self.proposer.is_being_applied(
+                proposal_key(self.session_id, 0), ANSWER_GRACE
+            ):
                 raise failure
         try:
             if self.is_open:
@@ -116,7 +120,7 @@ class ClientSession:
             payload = client_payload(OPEN_SESSION, self.session_id, 0, 0, this_program().encode()[:MAX_PROGRAM_BYTES])
             remaining = max(deadline - clock.monotonic(), 0.001)
             self.proposer.propose([payload], remaining, answer.set)
-            outcomes = self.wait(answer, 0, remaining, is_patient=is_patient)
+            outcomes = self.wait(answer, 0, remaining, waits_for_progress=waits_for_progress)
             if outcomes is None or outcomes[0].status == UNKNOWN:
                 raise failure
             if outcomes[0].status != APPLIED:
@@ -166,7 +170,7 @@ class ClientSession:
             pending.set(unknown)
             return unknown
 
-    def settled(self, sequence: int) -> None:
+    def mark_resolved(self, sequence: int) -> None:
         """Record that the caller has learned the outcome of a proposal that was in doubt."""
         with self._lock:
             self._end_doubt(sequence)

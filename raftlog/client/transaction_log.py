@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftlog.client.write_lock import HeldWriteLock
-from raftlog.coordinator.messages import Draw, DrawnKeys, RowName
+from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import WriteSet
 
@@ -59,7 +59,7 @@ class TransactionLog(Protocol):
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         """Like take_write_lock(), for a claim's rows. Returns None if they are not locked in time (rule: row locks)."""
 
-    def draw_keys(self, draw: Draw) -> DrawnKeys:
+    def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
 
     def make_database(self, path: str) -> None:
@@ -110,7 +110,7 @@ class InlineLog:
     def lock_rows(self, user: object, rows: object, timeout: float) -> None:
         """Likewise."""
 
-    def draw_keys(self, draw: Draw) -> DrawnKeys:
+    def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:

@@ -35,7 +35,9 @@ def _propose(change: FileChange) -> Outcome:
         session, timeout = propose.current_session(), propose.limits().timeout
         with Wait(WaitEvent.FILES):
             pending = session.submit(encode_change(change), timeout, FILE)
-            outcome = session.wait(pending, pending.sequence, timeout, is_patient=True) or session.give_up(pending)
+            outcome = session.wait(pending, pending.sequence, timeout, waits_for_progress=True) or session.give_up(
+                pending
+            )
         destroys = change.action == "delete" or (change.action == "save" and change.overwrite)
         if destroys and outcome.status in (APPLIED, UNKNOWN):
             effects.note_destroyed_file()
@@ -43,7 +45,7 @@ def _propose(change: FileChange) -> Outcome:
             return outcome
         if outcome.status != UNKNOWN:
             raise proposal_failure(outcome)
-        session.settled(pending.sequence)  # nobody will ask for it, and it must not overtake a later change
+        session.mark_resolved(pending.sequence)  # nobody will ask for it, and it must not overtake a later change
         name, reason = os.fsdecode(change.name), refusal_of(outcome)[1]
         if change.action == "write":
             raise NotProposed(f"the file was not saved: {reason}. Try again")

@@ -32,14 +32,14 @@ RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is
 Result = TypeVar("Result")
 
 
-def despite_restart(ask: Callable[[], Result], patience: float) -> Result:
-    """Call `ask` again for `patience` seconds after it first raises NodeUnavailable."""
+def despite_restart(ask: Callable[[], Result], timeout: float) -> Result:
+    """Call `ask` again for `timeout` seconds after it first raises NodeUnavailable."""
     gives_up_at = None
     while True:
         try:
             return ask()
         except NodeUnavailable:
-            gives_up_at = gives_up_at or clock.monotonic() + patience
+            gives_up_at = gives_up_at or clock.monotonic() + timeout
             if clock.monotonic() >= gives_up_at:
                 raise
         clock.sleep(RETRY_INTERVAL)
@@ -167,10 +167,10 @@ class ClusterWriteLocks:
         with self._lock:
             return next((each for each in self._held if each.claim.is_schema_lock and not each.is_released), None)
 
-    def take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
+    def take(self, user: object, timeout: float, leader_timeout: float, **kind: Any) -> HeldWriteLock:
         """See TransactionLog.take_write_lock()."""
         with Wait(WaitEvent.LOCK):
-            return self._take(user, timeout, patience, **kind)
+            return self._take(user, timeout, leader_timeout, **kind)
 
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
         """See TransactionLog.lock_rows()."""
@@ -180,14 +180,14 @@ class ClusterWriteLocks:
         except (DatabaseLocked, TransactionNotProposed):
             return None
 
-    def _take(self, user: object, timeout: float, patience: float, **kind: Any) -> HeldWriteLock:
+    def _take(self, user: object, timeout: float, leader_timeout: float, **kind: Any) -> HeldWriteLock:
         gives_up_at = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
             raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout)
         try:
             session = propose.lasting_session()
             sequence = session.reserve()
-            claim = WriteLockClaim(proposal_key(session.session_id, sequence), owner(), timeout, patience, **kind)
+            claim = WriteLockClaim(proposal_key(session.session_id, sequence), owner(), timeout, leader_timeout, **kind)
             held = HeldWriteLock(session, sequence, claim)
             if claim.is_schema_lock:  # it must not keep other proposals unacknowledged
                 session.forget(sequence)

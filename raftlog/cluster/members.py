@@ -30,12 +30,12 @@ class Cluster:
     """The cluster as its leader sees it. Used by one thread; only refresh() changes its fields.
 
     Methods raise ConfigurationChangeRefused if the change cannot be made, and ChangeUnconfirmed if its outcome is
-    unknown. refresh() raises NodeUnavailable if no leader responds within `patience` seconds.
+    unknown. refresh() raises NodeUnavailable if no leader responds within `leader_timeout` seconds.
     """
 
-    def __init__(self, settings: Settings, *, patience: float = 10.0) -> None:
+    def __init__(self, settings: Settings, *, leader_timeout: float = 10.0) -> None:
         self.settings = settings
-        self._patience = patience
+        self._leader_timeout = leader_timeout
         # The leader's status, as of the last refresh().
         self.status = NodeStatus()
         # The leader's address. None if it is this host's node, or has not been found yet.
@@ -44,7 +44,7 @@ class Cluster:
 
     def refresh(self) -> None:
         """Fetch the current leader's status."""
-        deadline = clock.monotonic() + self._patience
+        deadline = clock.monotonic() + self._leader_timeout
         while reason := self._ask_leader():
             if clock.monotonic() >= deadline:
                 raise NodeUnavailable(f"{reason}. `manage.py raft status` shows which nodes are reachable.")
@@ -98,7 +98,7 @@ class Cluster:
         """Like member(), but also accept a member that an earlier run of the same command has already removed."""
         return self.status.former_members.get(node_id) or self.member(node_id)
 
-    def settle(self, timeout: float, on_progress: OnProgress) -> None:
+    def wait_until_stable(self, timeout: float, on_progress: OnProgress) -> None:
         """Wait until no change is in progress. The leader completes a change even if its command was killed."""
         joining, nodes = self.configuration, CatchingUp(on_progress)
         addresses = {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
@@ -110,7 +110,7 @@ class Cluster:
     def request(self, name: str, arguments: Mapping[str, Any]) -> Any:
         """Send a request to the leader."""
         try:
-            return ask(self.settings, name, dict(arguments), target=self._address, timeout=self._patience)
+            return ask(self.settings, name, dict(arguments), target=self._address, timeout=self._leader_timeout)
         except NodeUnavailable as error:
             raise ChangeUnconfirmed(
                 f"{self.leader_id} did not respond, but may have made the change: {error}. "
@@ -149,7 +149,7 @@ class Cluster:
         if self.status.snapshots is None:  # the cluster has no database
             return
         for node_id, address in self._newcomers(target).items():
-            applied = fetch_status(self.settings, address, timeout=self._patience).last_applied
+            applied = fetch_status(self.settings, address, timeout=self._leader_timeout).last_applied
             needs_snapshot = applied < self.status.first_index - 1
             if needs_snapshot or not applied:
                 size = self._check(self.leader_id, self._address, "snapshot_size", {"is_needed": needs_snapshot})
@@ -157,7 +157,7 @@ class Cluster:
 
     def _check(self, node_id: str, address: str | None, name: str, arguments: dict[str, Any]) -> Any:
         try:
-            return ask(self.settings, name, arguments, target=address, timeout=self._patience)
+            return ask(self.settings, name, arguments, target=address, timeout=self._leader_timeout)
         except RequestFailed as error:
             raise ConfigurationChangeRefused(f"Nothing was changed. On {node_id}, {error.text}.") from error
 

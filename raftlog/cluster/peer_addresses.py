@@ -31,7 +31,7 @@ from raftlog.transport.handshake import RemoteHello
 logger = logging.getLogger("raftlog.transport")
 
 REMEMBERED: Final = 30.0  # seconds after its last connection until a duplicate process is assumed to have exited
-MAX_LOOK: Final = 1.5  # seconds that a connecting peer waits while this node probes its address
+PROBE_TIMEOUT: Final = 1.5  # seconds that a connecting peer waits while this node probes its address
 MAX_RUNS: Final = 16  # processes remembered per member
 
 
@@ -154,24 +154,26 @@ class PeerAddresses:
         if not self._is_member(remote):
             return
         node_id, began = remote.node_id, clock.monotonic()
-        if self._must_look(remote):
+        if self._must_probe(remote):
             await asyncio.to_thread(self._reconnect, node_id)
         while (answering := self._answering.get(node_id)) is None:
-            if clock.monotonic() > began + MAX_LOOK:
-                raise HandshakeRefused(TIMEOUT, f"probing the address of {node_id} took over {MAX_LOOK} s; try again")
+            if clock.monotonic() > began + PROBE_TIMEOUT:
+                raise HandshakeRefused(
+                    TIMEOUT, f"probing the address of {node_id} took over {PROBE_TIMEOUT} s; try again"
+                )
             await asyncio.sleep(0.005)
         run, _ = answering
         if run not in ("", remote.run):
             raise HandshakeRefused(RUNS_TWICE, f"{node_id} is running twice: stop the copy; the member is {run}")
 
-    def _must_look(self, remote: RemoteHello) -> bool:
+    def _must_probe(self, remote: RemoteHello) -> bool:
         """Return whether to probe the member's address again, because it may have restarted since the last probe."""
         with self._lock:
-            run, looked_at = self._answering.get(remote.node_id, (None, 0.0))
+            run, probed_at = self._answering.get(remote.node_id, (None, 0.0))
             if run in ("", remote.run):
                 return False
             first_met, _ = self._runs[remote.node_id][remote.run]
-            if run is None or looked_at < first_met:
+            if run is None or probed_at < first_met:
                 self._answering.pop(remote.node_id, None)
                 return True
             return False

@@ -24,7 +24,7 @@ from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
-PATIENCE: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
+LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
 # (address of a member or None for the local node) -> its status. Raises RaftlogError, OSError.
 Ask = Callable[[str | None], NodeStatus]
@@ -50,10 +50,10 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     `timeout` is how many seconds `ask` waits for a connection, and again for a response. collect() takes little longer.
     With `probe`, it then finds out which nodes can reach which (reach.py), which can take as long again.
     """
-    here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + PATIENCE
+    here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + LOCAL_TIMEOUT
     begin, end = partial(_begin, ask), partial(_end, deadline)
     asked = begin(here, None)
-    wait([asked], PATIENCE)
+    wait([asked], LOCAL_TIMEOUT)
     own = asked.result().status if asked.done() else None
     known = own if own and own.members else in_directory(settings)
     answers = {here: asked.result()} if own else {}

@@ -294,8 +294,8 @@ def knows(state: ServerState, node_id: str, now: float) -> bool:
     if is_known or node_id == state.leader_id or state.log.base.configuration_index > 1:
         return True
     server = state.configuration.servers.get(state.node_id)
-    is_settled = server is not None and server.incarnation == state.incarnation and hears_leader(state, now)
-    return not (is_settled or state.is_removed)
+    is_in_contact = server is not None and server.incarnation == state.incarnation and hears_leader(state, now)
+    return not (is_in_contact or state.is_removed)
 
 
 def sends_to(state: ServerState, node_id: str) -> bool:

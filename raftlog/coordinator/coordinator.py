@@ -11,14 +11,14 @@ from raftlog.consensus.raft import Raft
 from raftlog.consensus.reads import counted_incarnation, proves_leadership
 from raftlog.consensus.state import Role
 from raftlog.coordinator.claims import Claims
-from raftlog.coordinator.keys import Allocations, DrawDone, Sequences
+from raftlog.coordinator.keys import AllocationDone, Allocations, Sequences
 from raftlog.coordinator.lock_table import LockTable
 from raftlog.coordinator.messages import (
     Callbacks,
     ClaimAnswer,
     CoordinatorRequest,
     CoordinatorResponse,
-    Draw,
+    KeyRequest,
     WriteLockClaim,
 )
 from raftlog.coordinator.reads import Reads
@@ -59,8 +59,8 @@ class Coordinator:
 
     # The caller's node
 
-    def allocate(self, draw: Draw, deadline: float, done: DrawDone) -> None:
-        self._allocations.add(draw, deadline, done)
+    def allocate(self, key_request: KeyRequest, deadline: float, done: AllocationDone) -> None:
+        self._allocations.add(key_request, deadline, done)
         self.resend()
 
     def resend(self) -> None:
@@ -77,7 +77,7 @@ class Coordinator:
         raft = self._raft
         if self.request_at > now or peer != raft.leader_id:
             return []
-        allocations = {each: pending.draw for each, pending in self._allocations.pending.items()}
+        allocations = {each: pending.request for each, pending in self._allocations.pending.items()}
         self._resend_at = now + RESEND_INTERVAL if self.claims.open or allocations else inf
         claims, incarnation = self.claims.to_send(now), counted_incarnation(raft)
         return [CoordinatorRequest(raft.current_term, raft.node_id, peer, claims, allocations, now, incarnation)]

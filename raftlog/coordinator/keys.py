@@ -11,16 +11,16 @@ from collections.abc import Callable, Mapping
 from math import inf
 from typing import NamedTuple
 
-from raftlog.coordinator.messages import Callbacks, Draw, DrawnKeys
+from raftlog.coordinator.messages import AllocatedKeys, Callbacks, KeyRequest
 
 # Called with the keys, or with None if no leader answered in time.
-DrawDone = Callable[[DrawnKeys | None], None]
+AllocationDone = Callable[[AllocatedKeys | None], None]
 
 
 class _Pending(NamedTuple):
-    draw: Draw
+    request: KeyRequest
     deadline: float
-    done: DrawDone
+    done: AllocationDone
 
 
 class Allocations:
@@ -31,10 +31,10 @@ class Allocations:
         # The leader remembers its answers by ID, so a node that has restarted must not use the same IDs again.
         self._ids = itertools.count(first_id)
 
-    def add(self, draw: Draw, deadline: float, done: DrawDone) -> None:
-        self.pending[next(self._ids)] = _Pending(draw, deadline, done)
+    def add(self, request: KeyRequest, deadline: float, done: AllocationDone) -> None:
+        self.pending[next(self._ids)] = _Pending(request, deadline, done)
 
-    def receive(self, allocated: Mapping[int, DrawnKeys]) -> Callbacks:
+    def receive(self, allocated: Mapping[int, AllocatedKeys]) -> Callbacks:
         return [(self.pending.pop(each).done, keys) for each, keys in allocated.items() if each in self.pending]
 
     @property
@@ -55,16 +55,18 @@ class Sequences:
         # Table -> the epoch of its counter, and the last key that was allocated.
         self._last: dict[str, tuple[int, int]] = {}
         # Node -> the keys for its last request. It repeats an allocation until it has the answer.
-        self.allocated: dict[str, dict[int, DrawnKeys]] = {}
+        self.allocated: dict[str, dict[int, AllocatedKeys]] = {}
 
-    def update(self, node_id: str, allocations: Mapping[int, Draw]) -> None:
+    def update(self, node_id: str, allocations: Mapping[int, KeyRequest]) -> None:
         """Allocate the keys that a node asks for, unless it has asked for them before."""
         known = self.allocated.get(node_id, {})
-        self.allocated[node_id] = {each: known.get(each) or self._allocate(draw) for each, draw in allocations.items()}
+        self.allocated[node_id] = {
+            each: known.get(each) or self._allocate(request) for each, request in allocations.items()
+        }
 
-    def _allocate(self, draw: Draw) -> DrawnKeys:
-        epoch, last = self._last.get(draw.table, (-1, 0))
-        if draw.epoch >= epoch:
-            epoch, last = draw.epoch, max(draw.counter, last if draw.epoch == epoch else 0)
-        self._last[draw.table] = (epoch, last + draw.count)
-        return DrawnKeys(last + 1, self._term)
+    def _allocate(self, request: KeyRequest) -> AllocatedKeys:
+        epoch, last = self._last.get(request.table, (-1, 0))
+        if request.epoch >= epoch:
+            epoch, last = request.epoch, max(request.counter, last if request.epoch == epoch else 0)
+        self._last[request.table] = (epoch, last + request.count)
+        return AllocatedKeys(last + 1, self._term)

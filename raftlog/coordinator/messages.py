@@ -52,7 +52,7 @@ class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
     is_fresh: bool = False
 
 
-class Draw(msgspec.Struct, array_like=True, frozen=True):
+class KeyRequest(msgspec.Struct, array_like=True, frozen=True):
     """A request for `count` consecutive keys above `counter`. `epoch` rises when the table's counter is set back."""
 
     table: str
@@ -61,7 +61,7 @@ class Draw(msgspec.Struct, array_like=True, frozen=True):
     epoch: int
 
 
-class DrawnKeys(NamedTuple):
+class AllocatedKeys(NamedTuple):
     """The first of the keys, and the term of the leader whose sequence they come from."""
 
     first: int
@@ -72,7 +72,7 @@ class CoordinatorRequest(Message, frozen=True, tag="cq"):
     """Everything that the sender's callers hold or wait for. `sent_at` is a time of the sender's monotonic clock."""
 
     claims: list[WriteLockClaim]
-    allocations: dict[int, Draw]  # by an ID that the sender chooses
+    allocations: dict[int, KeyRequest]  # by an ID that the sender chooses
     sent_at: float
     incarnation: str = ""  # as in ReadIndexRequest
 
@@ -82,7 +82,7 @@ class CoordinatorResponse(Message, frozen=True, tag="cr"):
 
     # The key of each claim that holds its lock -> the index up to which its host must apply the log first.
     granted: dict[bytes, int]
-    allocated: dict[int, DrawnKeys]
+    allocated: dict[int, AllocatedKeys]
     holder: str  # a description of who has the write lock, or "" if it is free
     sent_at: float
     is_fresh: bool  # see ClaimAnswer

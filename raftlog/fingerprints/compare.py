@@ -243,12 +243,12 @@ class Comparison(Component):
         best, count = counted.most_common(1)[0] if counted else (b"", 0)
         has_majority = count > len(voters) // 2
         if is_all_known and index == watch.unconfirmed and (mine == best or not has_majority):
-            watch.settle(index)  # no majority has rejected the entry that this host applied
+            watch.accept(index)  # no majority has rejected the entry that this host applied
         elif mine is None or not has_majority:
             others = sorted(values.keys() - {self._node_id})
             self.undecided = f"running hashes at entry {index} differ between {self._node_id} and {others}, no majority"
         elif mine == best:
-            watch.settle(index)
+            watch.accept(index)
             for peer, value in values.items():
                 if value != best:
                     self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")

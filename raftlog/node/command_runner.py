@@ -1,6 +1,6 @@
 """Runs the queued commands on the primary, one transaction each, in log order (rule: queued commands).
 
-If every host ran them, they would draw other values from sequences than the primary, and would have to ignore the locks
+If every host ran them, they would get other values from sequences than the primary, and would have to ignore the locks
 of its transactions.
 """
 
@@ -92,7 +92,7 @@ class CommandRunner(Component):
             interceptor = connection.local_transaction
             if interceptor.unblocker is None:  # locks of contrib.locks must be renewed while a transaction holds a row
                 interceptor.log = interceptor.router.log = self._log
-                interceptor.unblocker = Unblocker(interceptor.connection, spares_readers=False)
+                interceptor.unblocker = Unblocker(interceptor.connection, exempts_readers=False)
                 interceptor.unblocker.start()
             cursor.execute(queued.FIRST.format(f"{quoted(interceptor.local.schema.project_schema)}."))
             return [Entry(index, term, log_time, bytes(payload)) for index, term, log_time, payload in cursor]

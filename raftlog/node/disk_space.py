@@ -154,5 +154,5 @@ class DiskSpace(Component):
         except NotProposed:
             return False
         outcome = pending.wait(DISCARD_TIMEOUT) or session.give_up(pending)
-        session.settled(pending.sequence)
+        session.mark_resolved(pending.sequence)
         return outcome.status == APPLIED

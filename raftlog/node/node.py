@@ -343,7 +343,7 @@ class Node:
             yield newest
             if settings.archive_interval or settings.backup_interval:
                 backups = BackupSchedule(settings, service, storage.log, self.describe, service.died)
-                backups.on_backup = newest.look_now
+                backups.on_backup = newest.list_now
                 yield backups
         if isinstance(machine, DatabaseStateMachine):
             yield from self._database_components(service, storage, machine, backups)

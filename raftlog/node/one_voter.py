@@ -23,7 +23,7 @@ from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
 from raftlog.log_fields import log_fields
@@ -88,7 +88,7 @@ class HostProposer:
         self._queue: list[Queued] = []  # in arrival order
         self._outstanding = 0  # payloads and reads that the in-process node has not answered yet
         self._used_at = 0.0  # when the node last took the queue or answered, or a write lock ended; 0 if never
-        # The keys of the write locks that this process holds or has requested as the node, and its pending draws.
+        # The keys of the write locks that this process holds or has requested as the node, and its allocations.
         self._write_locks: set[object] = set()
         self._gives_way = False  # whether the node stops for another process as soon as no lock is held
         self._leaving = False  # whether a thread is waiting in leave()
@@ -180,11 +180,11 @@ class HostProposer:
             self._write_lock_is_over(claim.key)
         return answer
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
         """See ports.Proposer."""
         use = object()
         try:
-            return self._service_for(use, timeout).draw_keys(draw, timeout)
+            return self._service_for(use, timeout).allocate_keys(key_request, timeout)
         finally:
             self._write_lock_is_over(use)
 

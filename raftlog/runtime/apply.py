@@ -55,7 +55,7 @@ class StateMachineThread:
     def main(self) -> None:
         """Apply committed entries until the node stops. Monitor: takes it. Raises ApplyStopped, StorageError."""
         state = self._state
-        if self._machine.gathers:
+        if self._machine.collects_batches:
             with state.monitor:
                 state.apply_pace.max_entries = self._machine.max_entries
         try:
@@ -97,7 +97,7 @@ class StateMachineThread:
                 return
             due_at = state.applies_at()
             if due_at > state.monitor.monotonic():
-                set_status("gathering committed entries")
+                set_status("collecting committed entries")
                 state.apply_work.wait_until(min(self._check_at, due_at))
                 return
             # Limit the duration of a batch, because the callers of its first entries wait for all of it.

@@ -34,13 +34,13 @@ from raftlog.consensus.raft import Raft, Ready
 from raftlog.consensus.state import Role
 from raftlog.coordinator.claims import ClaimDone
 from raftlog.coordinator.coordinator import Coordinator
-from raftlog.coordinator.keys import DrawDone
+from raftlog.coordinator.keys import AllocationDone
 from raftlog.coordinator.messages import (
     ClaimAnswer,
     ClaimStatus,
     CoordinatorRequest,
     CoordinatorResponse,
-    Draw,
+    KeyRequest,
     WriteLockClaim,
 )
 from raftlog.coordinator.reads import ReadDone
@@ -126,7 +126,7 @@ class ConsensusState(LogWriter):
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
                     self.written(work, self.write(work))
-            deferred += self.settle(now)
+            deferred += self.process_ready(now)
         run(deferred)
 
     def handle_answers(self, peer: str, messages: Sequence[PeerMessage]) -> None:
@@ -141,7 +141,7 @@ class ConsensusState(LogWriter):
                     deferred += self.coordinator.receive_response(message, now)
                 elif isinstance(message, RaftMessage):
                     self.step(message, now)
-            deferred += self.settle(now, wake=(peer,))
+            deferred += self.process_ready(now, wake=(peer,))
         run(deferred)
 
     def _wait_for_writer(self, messages: Sequence[PeerMessage]) -> float:
@@ -179,7 +179,7 @@ class ConsensusState(LogWriter):
                     deferred.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
             else:
                 deferred += self.proposals.submit(proposals, now)
-            deferred += self.settle(now)
+            deferred += self.process_ready(now)
         run(deferred)
 
     def read(self, deadline: float, done: ReadDone) -> None:
@@ -190,28 +190,28 @@ class ConsensusState(LogWriter):
                 deferred: DeferredCalls = [(done, 0, self.not_serving)]
             else:
                 self.coordinator.reads.request(deadline, done, now)
-                deferred = self.settle(now, wake=self.peers)
+                deferred = self.process_ready(now, wake=self.peers)
         run(deferred)
 
     def claim_write_lock(self, claim: WriteLockClaim, done: ClaimDone, is_busy: Callable[[], bool]) -> None:
         """Ask for the cluster's write lock, or renew it. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
-            deferred = self.coordinator.claims.claim(claim, done, is_busy, now) + self.settle(now)
+            deferred = self.coordinator.claims.claim(claim, done, is_busy, now) + self.process_ready(now)
         run(deferred)
 
     def release_write_lock(self, key: bytes) -> None:
         """Monitor: takes it."""
         with self.monitor:
-            deferred = self.coordinator.claims.release(key) + self.settle(self.monitor.monotonic())
+            deferred = self.coordinator.claims.release(key) + self.process_ready(self.monitor.monotonic())
         run(deferred)
 
-    def draw_keys(self, draw: Draw, timeout: float, done: DrawDone) -> None:
+    def allocate_keys(self, key_request: KeyRequest, timeout: float, done: AllocationDone) -> None:
         """Ask the leader for auto-increment keys. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
-            self.coordinator.allocate(draw, now + timeout, done)
-            deferred = self.coordinator.expire(inf) if self.stopping else self.settle(now)
+            self.coordinator.allocate(key_request, now + timeout, done)
+            deferred = self.coordinator.expire(inf) if self.stopping else self.process_ready(now)
         run(deferred)
 
     def connection_lost(self, peer: str, now: float) -> None:
@@ -229,7 +229,7 @@ class ConsensusState(LogWriter):
             now = self.monitor.monotonic()
             answer = action(self.raft, now)
             self.step_down_timer_work.notify()
-            deferred = self.settle(now, wake=self.peers)
+            deferred = self.process_ready(now, wake=self.peers)
         run(deferred)
         return answer
 
@@ -242,7 +242,7 @@ class ConsensusState(LogWriter):
             self._hard_state_store.save(hard_state)
             self.raft.hard_state_saved(hard_state)
 
-    def settle(self, now: float, wake: Container[str] = ()) -> DeferredCalls:
+    def process_ready(self, now: float, wake: Container[str] = ()) -> DeferredCalls:
         """Process the core's output, and return the calls to run() outside the monitor. Monitor: held.
 
         `wake` lists additional peers for which a message may be due.
@@ -271,7 +271,7 @@ class ConsensusState(LogWriter):
             wake = (raft.leader_id,) if is_due else ()
         deferred = self._hand_out_work(ready, wake, now) + answers
         if raft.log.last_index > last_index:  # waiting proposals are new input for the core
-            deferred += self.settle(now)
+            deferred += self.process_ready(now)
         return deferred
 
     def _leadership_changed(self, now: float) -> None:
@@ -348,7 +348,7 @@ class ConsensusState(LogWriter):
         self.watch_disk(now)
         self.raft.tick(now)
         ended = self.proposals.expire(now) + self.coordinator.expire(now)
-        return self.settle(now, wake=self.peers) + ended
+        return self.process_ready(now, wake=self.peers) + ended
 
     # The state machine thread
 
@@ -362,14 +362,14 @@ class ConsensusState(LogWriter):
             deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.coordinator.reads.applied()
             if self.coordinator.claims.open:
                 self.coordinator.claims.applied(outcome.key for outcome in outcomes)
-                deferred += self.settle(now)
+                deferred += self.process_ready(now)
         run(deferred)
 
     def files_applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
         """Like applied(), for the FILE entries up to `index`. The database may now follow. Monitor: takes it."""
         with self.monitor:
             self.files.index = max(self.files.index, index)
-            deferred = self.proposals.resolve(outcomes) + self.settle(self.monitor.monotonic())
+            deferred = self.proposals.resolve(outcomes) + self.process_ready(self.monitor.monotonic())
         run(deferred)
 
     # Stopping
@@ -384,7 +384,7 @@ class ConsensusState(LogWriter):
             now = self.monitor.monotonic()
             self.not_serving, self._not_serving_error = reason, error
             self.raft.stop_serving(now)
-            deferred = self._end_callers(error, reason) + self.settle(now, wake=self.peers)
+            deferred = self._end_callers(error, reason) + self.process_ready(now, wake=self.peers)
         run(deferred)
 
     def note_damage(self, damage: str) -> None:

@@ -25,7 +25,7 @@ class LogOnlyStateMachine:
     """Implements ports.StateMachine in memory. Only the state machine thread changes its fields."""
 
     max_entries = 1 << 20  # an entry takes less than a microsecond
-    gathers = True
+    collects_batches = True
 
     def __init__(self) -> None:
         # Index of the last entry applied. Changes: apply(), in the state machine thread.

@@ -37,7 +37,7 @@ def log_sync_main(state: ConsensusState, set_status: Callable[[str], None]) -> N
         succeeded = state.write(work)
         with state.monitor:
             state.end_log_write(work, succeeded)
-            deferred = state.settle(state.monitor.monotonic())
+            deferred = state.process_ready(state.monitor.monotonic())
         run(deferred)
         if not succeeded:
             with state.monitor:

@@ -195,7 +195,7 @@ class Peer:
             self.last_error = ""
             self._logged.clear()
             state.raft.peer_reset(self.peer)
-            deferred = state.settle(state.monitor.monotonic(), wake=(self.peer,))
+            deferred = state.process_ready(state.monitor.monotonic(), wake=(self.peer,))
         logger.info(
             "%s is connected to %s",
             state.raft.node_id,
@@ -228,7 +228,7 @@ class Peer:
             state.raft.peer_reset(self.peer)
             state.connection_lost(self.peer, now)
             state.raft.suspect_leader(self.peer, now)
-            deferred = state.settle(now)
+            deferred = state.process_ready(now)
         logger.info(
             "%s lost its connection to %s: %s",
             state.raft.node_id,

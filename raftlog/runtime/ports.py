@@ -14,11 +14,11 @@ import msgspec
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.messages import Message, RaftMessage
 from raftlog.coordinator.messages import (
+    AllocatedKeys,
     ClaimAnswer,
     CoordinatorRequest,
     CoordinatorResponse,
-    Draw,
-    DrawnKeys,
+    KeyRequest,
     WriteLockClaim,
 )
 from raftlog.exceptions import DatabaseReplaced
@@ -84,7 +84,7 @@ class StateMachine(Protocol):
     # The maximum number of entries per apply() call.
     max_entries: int
     # Whether a batch costs so much more than an additional entry that waiting for more entries pays off.
-    gathers: bool
+    collects_batches: bool
 
     @property
     def last_applied(self) -> int:
@@ -242,5 +242,5 @@ class Proposer(Protocol):
     def release_write_lock(self, key: bytes) -> None:
         """Release the write lock, or stop waiting for it. Does not wait."""
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
         """Wait for keys from the leader's sequence. Returns None on timeout. Raises NodeUnavailable."""

@@ -85,7 +85,7 @@ class Proposals:
         self._leader_busy = ""
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.known_commands: KnownCommands | None = None
-        # Calls for proposals that were refused while they were placed. ConsensusState.settle() empties it.
+        # Calls for proposals that were refused while they were placed. ConsensusState.process_ready() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
         self.keeps_committed = False

@@ -20,7 +20,7 @@ from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
-from raftlog.coordinator.messages import ClaimAnswer, Draw, DrawnKeys, WriteLockClaim
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import (
     InvalidEntry,
@@ -395,8 +395,8 @@ class RaftServer:
     def release_write_lock(self, key: bytes) -> None:
         self.state.release_write_lock(key)
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
         """See ports.Proposer. Monitor: takes it."""
-        answer: Future[DrawnKeys | None] = Future()
-        self.state.draw_keys(draw, timeout, answer.set_result)
+        answer: Future[AllocatedKeys | None] = Future()
+        self.state.allocate_keys(key_request, timeout, answer.set_result)
         return answer.result()

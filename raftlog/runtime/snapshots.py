@@ -116,6 +116,6 @@ def _write(state: ConsensusState, write: Callable[[], None]) -> bool:
         raise
     with state.monitor:
         state.end_log_write(None, succeeded=True)
-        deferred = state.settle(state.monitor.monotonic())
+        deferred = state.process_ready(state.monitor.monotonic())
     run(deferred)
     return succeeded

@@ -82,8 +82,8 @@ class Compactor:
     floors: list[Callable[[], int]] = field(default_factory=list)
     _asked_to: int = 0  # the last entry that `raft compact` has asked to remove; written by its request
     # main() writes the fields below.
-    _problem: str = ""  # why the last look() failed, if it did
-    _kept_for: str = ""  # what made the last look() keep more entries than the settings or the request allow
+    _problem: str = ""  # why the last compact_if_due() failed, if it did
+    _kept_for: str = ""  # what made the last compact_if_due() keep more entries than the settings or the request allow
     _log_times: dict[int, int] = field(default_factory=dict)  # of the first entry of each file, by index
 
     def status(self) -> dict[str, Any]:
@@ -106,7 +106,7 @@ class Compactor:
         while True:
             set_status("checking the size of the log")
             try:
-                self.look()
+                self.compact_if_due()
                 self._problem = ""
             except (SnapshotError, OSError) as error:
                 if str(error) != self._problem:
@@ -123,7 +123,7 @@ class Compactor:
             if self._stopping.wait(INTERVAL):
                 return
 
-    def look(self) -> int:
+    def compact_if_due(self) -> int:
         """Compact the log if that is due. Return the index of the new base, or 0 if nothing changed."""
         state, settings, store = self._state, self._settings, self._state.log_store
         asked_to = self._asked_to if self._asked_to > store.base.index else 0

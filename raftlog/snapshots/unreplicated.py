@@ -56,7 +56,7 @@ class Found(NamedTuple):
         return self.cluster_id, self.applied_index, self.applied_term
 
 
-def look(alias: str) -> Found:
+def inspect_database(alias: str) -> Found:
     """Read the tables and position of `DATABASES[alias]`, without creating a SQLite file. Raises DatabaseError."""
     vendor = connections[alias].vendor
     with querying(alias) as query:
@@ -81,7 +81,7 @@ def refuse_unreplicated(settings: Settings) -> None:
     alias = settings.database
     if settings.state_machine != "database":
         return
-    found = look(alias)
+    found = inspect_database(alias)
     if not found.tables or found.applied_index:
         return
     rows = describe_rows(len(found.tables), count_rows(alias, found.tables))

@@ -69,7 +69,7 @@ class DatabaseStateMachine:
     """
 
     max_entries = 256  # one transaction of about 25 to 250 ms
-    gathers = True
+    collects_batches = True
 
     def __init__(
         self, alias: str = "default", *, commands: Registry = registry, is_leader: Callable[[], bool] = lambda: False

@@ -63,7 +63,7 @@ class Watch:
         self._condition = threading.Condition()
         # The latest held entry, which may have been applied since (see `held`). Changes: hold(), start_over().
         self._held: Held | None = None
-        # The last entry for which this node's result was accepted. Changes: settle().
+        # The last entry for which this node's result was accepted. Changes: accept().
         self._settled = 0
         self._stopping = False  # set by stop(), and never cleared
 
@@ -147,7 +147,7 @@ class Watch:
             return held.value
         return self.history.value_at(index)
 
-    def settle(self, index: int) -> None:
+    def accept(self, index: int) -> None:
         """Accept this node's result for entry `index`: a majority agrees, or no node rejects an unconfirmed entry."""
         with self._condition:
             self._settled = index

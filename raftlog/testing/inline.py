@@ -24,7 +24,7 @@ from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
@@ -186,8 +186,8 @@ class Inline:
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return ClaimAnswer(ClaimStatus.HELD, self._last_index or 1)  # nothing competes for the lock in a test
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys:
-        return DrawnKeys(draw.counter + 1, TERM)
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys:
+        return AllocatedKeys(key_request.counter + 1, TERM)
 
     def release_write_lock(self, key: bytes) -> None:
         """Do nothing, because nothing competes for the lock in a test."""

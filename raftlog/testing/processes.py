@@ -35,7 +35,7 @@ from raftlog.transport.client_messages import RequestFailed
 # the node is down, and the peer could even connect to itself.
 PORTS = range(20_000, 32_000)
 POLL_INTERVAL = 0.02  # seconds between status requests during the first second
-PATIENT_INTERVAL = 0.1  # seconds between later requests, to leave CPU time for the nodes
+LATER_INTERVAL = 0.1  # seconds between later requests, to leave CPU time for the nodes
 STATUS_TIMEOUT = 1.0  # seconds
 
 # Asks the kernel for a SIGKILL when the parent's thread dies, and then executes the command.
@@ -377,7 +377,7 @@ class ProcessCluster:
             waited = clock.monotonic() - began
             if waited >= timeout:
                 raise ProcessTimeout(f"{what}: not within {timeout} s\n{self.describe(statuses)}")
-            clock.sleep(POLL_INTERVAL if waited < 1 else PATIENT_INTERVAL)
+            clock.sleep(POLL_INTERVAL if waited < 1 else LATER_INTERVAL)
 
     def wait_for_leader(self, timeout: float = 15, *, other_than: Sequence[str] = ()) -> str:
         """Wait up to `timeout` seconds for a leader not in `other_than`, and return its ID. Raises ProcessTimeout."""

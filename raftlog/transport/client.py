@@ -29,7 +29,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
@@ -230,10 +230,12 @@ class NodeClient:
             return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
         return msgspec.convert(answer, ClaimAnswer)
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
         """See ports.Proposer. Raises RequestFailed too."""
-        answer = self.request("draw_keys", {"draw": draw, "timeout": timeout}, timeout + GRACE, waits=True)
-        return None if answer is None else msgspec.convert(answer, DrawnKeys)
+        answer = self.request(
+            "allocate_keys", {"key_request": key_request, "timeout": timeout}, timeout + GRACE, waits=True
+        )
+        return None if answer is None else msgspec.convert(answer, AllocatedKeys)
 
     def release_write_lock(self, key: bytes) -> None:
         self.tell("release_write_lock", {"key": key})

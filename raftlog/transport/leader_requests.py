@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import Draw, WriteLockClaim
+from raftlog.coordinator.messages import KeyRequest, WriteLockClaim
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.transport.service import DeferredRequest
 
@@ -35,7 +35,7 @@ class LeaderRequests:
             "take_write_lock": self.claim,
             "renew_write_lock": self.claim,
             "release_write_lock": self.release,
-            "draw_keys": self.draw,
+            "allocate_keys": self.allocate,
         }
 
     def claim(self, client: object, arguments: dict[str, Any], done: Done) -> None:
@@ -51,8 +51,10 @@ class LeaderRequests:
         self._state.release_write_lock(bytes(arguments["key"]))
         done(None)
 
-    def draw(self, client: object, arguments: dict[str, Any], done: Done) -> None:
-        self._state.draw_keys(msgspec.convert(arguments["draw"], Draw), float(arguments["timeout"]), done)
+    def allocate(self, client: object, arguments: dict[str, Any], done: Done) -> None:
+        self._state.allocate_keys(
+            msgspec.convert(arguments["key_request"], KeyRequest), float(arguments["timeout"]), done
+        )
 
     def client_gone(self, client: object) -> None:
         """Release the locks of a client whose connection has ended."""

@@ -86,7 +86,7 @@ def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where
     from raftlog.admin import log
 
     class LongSource(Source):
-        last_index = 2 * log.LOOKED_THROUGH
+        last_index = 2 * log.SCANNED_ENTRIES
         read_indices = set()
 
         def read(self, first, last):
@@ -104,5 +104,5 @@ def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where
     assert form.is_valid()
     page = log.found(load_settings(), form)
     assert page["entries"] == []
-    assert len(LongSource.read_indices) == log.LOOKED_THROUGH
-    assert (page["looked_at"], page["older"]) == ((log.LOOKED_THROUGH + 1, 2 * log.LOOKED_THROUGH), log.LOOKED_THROUGH)
+    assert len(LongSource.read_indices) == log.SCANNED_ENTRIES
+    assert (page["scanned"], page["older"]) == ((log.SCANNED_ENTRIES + 1, 2 * log.SCANNED_ENTRIES), log.SCANNED_ENTRIES)

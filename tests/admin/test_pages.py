@@ -236,7 +236,7 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
         incarnation_at=lambda address, node_id: "folder-d",
         refuse_impossible=lambda target: None,
     )
-    monkeypatch.setattr(members, "Cluster", lambda settings, patience: cluster)
+    monkeypatch.setattr(members, "Cluster", lambda settings, leader_timeout: cluster)
     change = members.Change("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"})
     assert change.title == "Replace c with d"
     assert change.target.voters == ("a", "d")

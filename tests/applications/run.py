@@ -13,7 +13,7 @@ from tests.applications.client import Client, Record, RequestFailed, WrongRespon
 from tests.applications.hosts import CLIENTS, Hosts
 from tests.waiting import wait_until
 
-PATIENCE = 900  # seconds
+WAIT_TIMEOUT = 900  # seconds
 
 
 @dataclass
@@ -69,7 +69,7 @@ def run(hosts: Hosts, rounds: int, *, kill: bool) -> Result:
                     client.result()  # raises what a script raised
             return len(finished) >= count
 
-        wait_until(reached, f"{count} rounds", PATIENCE)
+        wait_until(reached, f"{count} rounds", WAIT_TIMEOUT)
 
     hosts.clear_counts()
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -81,7 +81,7 @@ def run(hosts: Hosts, rounds: int, *, kill: bool) -> Result:
             hosts.cluster.wait_for_leader(60, other_than=[leader])
             hosts.cluster[leader].start()
         wait_for_rounds(CLIENTS * rounds)
-    wait_until(hosts.are_idle, "the workers have finished", PATIENCE)
+    wait_until(hosts.are_idle, "the workers have finished", WAIT_TIMEOUT)
     return examine(hosts, record, killed=kill)
 
 

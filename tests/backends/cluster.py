@@ -9,7 +9,7 @@ from django.db.backends.sqlite3._functions import register
 
 from raftlog.backends.sqlite3.applier import TransactionApplier
 from raftlog.client.node_log import use_log
-from raftlog.coordinator.messages import DrawnKeys
+from raftlog.coordinator.messages import AllocatedKeys
 from raftlog.state_machine.transactions.certify import ApplyResult
 from tests.backends.conftest import contents
 
@@ -55,10 +55,10 @@ class Host:
         """Applying here would wait for the transaction that is open."""
         return self.connection.local_transaction.write_lock.held
 
-    def draw_keys(self, draw) -> DrawnKeys:
+    def allocate_keys(self, draw) -> AllocatedKeys:
         first = max(draw.counter, self.cluster.sequences.get(draw.table, 0)) + 1
         self.cluster.sequences[draw.table] = first + draw.count - 1
-        return DrawnKeys(first, self.cluster.term)
+        return AllocatedKeys(first, self.cluster.term)
 
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         return float("inf")  # the test decides how far this host lags

@@ -63,7 +63,7 @@ from raftlog.consensus.entries import EntryBatch, Run  # noqa: E402
 from raftlog.management.commands.raft import find_subcommands  # noqa: E402
 from raftlog.management.raft import repair  # noqa: E402
 from raftlog.node.node import Node  # noqa: E402
-from raftlog.snapshots.unreplicated import look, querying  # noqa: E402
+from raftlog.snapshots.unreplicated import inspect_database, querying  # noqa: E402
 from raftlog.state_machine.metadata.tables import IdempotencyKey  # noqa: E402
 from raftlog.storage import open_storage  # noqa: E402
 from tests.backends.postgresql import connect  # noqa: E402
@@ -244,18 +244,18 @@ def is_stock():
     use_stock_backend()
     write("new")
     has([*ROWS, "new"])
-    assert not look("default").applied_index
+    assert not inspect_database("default").applied_index
     assert not (HOST / "raft").exists()
 
 
 def waits_for_a_snapshot():
-    assert not look("default").tables
+    assert not inspect_database("default").tables
     with contextlib.closing(open_storage(HOST / "raft", node_id="a")) as storage:
         assert storage.log.base.index == storage.log.last_index - 1  # it has given up all entries that were applied
 
 
 def is_emptied():
-    assert not look("default").tables
+    assert not inspect_database("default").tables
     assert not (HOST / "raft").exists()
 
 

@@ -18,7 +18,7 @@ from raftlog.exceptions import DatabaseNotAdopted, IdentityMismatch
 from raftlog.management.raft import init
 from raftlog.node.node import Node
 from raftlog.runtime.staleness import local_reads
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import open_storage
@@ -131,14 +131,14 @@ def test_a_folder_or_a_database_of_a_cluster_is_refused(databases, settings, tmp
 def test_a_missing_sqlite_file_has_no_tables_and_is_not_made(tmp_path, settings, django_db_blocker):
     path = tmp_path / "missing.sqlite3"
     with django_db_blocker.unblock(), default_database({"ENGINE": "django.db.backends.sqlite3", "NAME": str(path)}):
-        assert look("default").tables == []
+        assert inspect_database("default").tables == []
         with pytest.raises(
             BackupError, match=r"For a new project, .*`manage.py raft run`, then run `manage.py migrate`"
         ):
             init.prepare(settings, {}, None)
         assert not path.exists()
         sqlite3.connect(path).close()
-        assert look("default").tables == []
+        assert inspect_database("default").tables == []
 
 
 def test_a_node_does_not_begin_on_a_database_that_no_log_holds(databases, settings):
@@ -167,7 +167,7 @@ def test_a_node_does_not_replace_a_database_that_its_log_never_held(databases, s
             Node(settings).start()
         with local_reads():
             assert Item.objects.count() == 2
-        assert look("default").applied_index == 0
+        assert inspect_database("default").applied_index == 0
 
 
 def test_a_database_that_had_our_engine_without_a_node_begins_without_marks(databases, settings):

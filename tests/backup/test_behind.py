@@ -15,7 +15,7 @@ from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Configuration, Server, configuration_as_data, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD
 from raftlog.exceptions import NodeUnavailable
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.storage import open_storage
 from raftlog.storage.raft_log import load_raft_log
@@ -82,9 +82,9 @@ def test_a_database_that_may_lack_writes_is_handed_back_only_by_force(member, tm
     with pytest.raises(CommandError, match=f"{reason}.* Nothing was changed"):
         leave()
     assert (tmp_path / "a").exists()
-    assert look("default").applied_index == 2
+    assert inspect_database("default").applied_index == 2
     assert reason in "; ".join(leave("--force")["behind"])
-    assert look("default").applied_index == 0
+    assert inspect_database("default").applied_index == 0
 
 
 @pytest.mark.parametrize("was_interrupted", [False, True])
@@ -95,4 +95,4 @@ def test_one_other_member_of_three_is_enough_and_an_election_is_no_write(member,
         leave()
     member("b", [NO_OP_PAYLOAD])
     assert leave()["behind"] == []
-    assert look("default").applied_index == 0
+    assert inspect_database("default").applied_index == 0

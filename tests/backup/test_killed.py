@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.snapshots.unreplicated import count_rows, look
+from raftlog.snapshots.unreplicated import count_rows, inspect_database
 from tests.backends import postgresql
 from tests.state_machine.conftest import default_database
 
@@ -44,4 +44,4 @@ def test_a_database_can_be_read_after_a_kill_in_the_middle_of_a_write(tmp_path):
     assert subprocess.call([sys.executable, "-c", DIES_IN_A_TRANSACTION, path]) == -signal.SIGKILL
     assert path.with_name("db-journal").exists()
     with default_database({"ENGINE": "raftlog.backends.sqlite3", "NAME": str(path)}):
-        assert count_rows("default", look("default").tables) == 1
+        assert count_rows("default", inspect_database("default").tables) == 1

@@ -42,7 +42,7 @@ def test_a_locked_database_ends_the_subcommand(count, settings, path, monkeypatc
 
 
 def test_all_rows_count_if_they_cannot_be_compared(count, settings, path, monkeypatch):
-    monkeypatch.setattr(losses, "look", lambda alias: Found([("main", "t")], "c" * 32, 5, 1))
+    monkeypatch.setattr(losses, "inspect_database", lambda alias: Found([("main", "t")], "c" * 32, 5, 1))
     monkeypatch.setattr(losses, "changed_by_others", Mock(side_effect=OperationalError("no such table")))
     assert count(settings) == (1, "1 table with 1 row: they could not be compared (no such table)")
 

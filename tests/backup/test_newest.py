@@ -45,10 +45,10 @@ def test_it_finds_the_newest_whole_backup_of_this_cluster_and_remembers_it_if_th
     put(storage, 8, "20260301T120000")  # by a host that was behind
     put(storage, 10, "20260301T130000", suffix=".part")
     put(storage, 11, "20260301T140000", cluster_id="d" * 32)
-    newest.look_now()
+    newest.list_now()
     wait_until(lambda: newest.status()["last_backup"] == {"made_at": NOON, "error": ""})
     storage.listdir = lambda path: 1 / 0
-    newest.look_now()
+    newest.list_now()
     wait_until(lambda: "ZeroDivisionError" in newest.status()["last_backup"]["error"])
     assert newest.status()["last_backup"]["made_at"] == NOON
 
@@ -62,7 +62,7 @@ def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, sto
         return [], []
 
     storage.listdir = hang
-    newest.look_now()
+    newest.list_now()
     assert entered.wait(60)
     assert newest.status()["last_backup"]["made_at"] == 0
     newest.ask_to_stop()

@@ -141,7 +141,7 @@ def test_acknowledgements_end_before_the_lowest_sequence_in_doubt(node):
         session.submit(b"", 1)
         below.append(client_header(node.asked[-1][0]).acknowledged_below)
         node.answer(-1, APPLIED, codec.encode(None))
-        session.settled(sequences[position])
+        session.mark_resolved(sequences[position])
     assert below == [sequences[0], sequences[1], sequences[1]]
     session.submit(b"", 1)
     header = client_header(node.asked[-1][0])

@@ -148,6 +148,6 @@ def test_a_peer_is_accepted_if_no_process_answers_at_the_members_address(known, 
 
 def test_a_peer_is_refused_if_its_address_cannot_be_checked_in_time(known, answering, monkeypatch):
     answering.clear()
-    monkeypatch.setattr(module, "MAX_LOOK", -1)
+    monkeypatch.setattr(module, "PROBE_TIMEOUT", -1)
     with pytest.raises(HandshakeRefused, match="probing the address of b took over -1 s; try again"):
         admit(known, "member")

@@ -48,13 +48,13 @@ class Log:
         self.term += 1
         self.wait(jump)
 
-    def acquire(self, owner, ttl=10, patience=6, limit=1, name="x", silent=None):
+    def acquire(self, owner, ttl=10, queue_ttl=6, limit=1, name="x", silent=None):
         return self.run(
             commands.acquire,
             name=name,
             owner=owner,
             ttl=int(ttl * SECOND),
-            patience=int(patience * SECOND),
+            queue_ttl=int(queue_ttl * SECOND),
             limit=limit,
             silent=silent or {},
         )
@@ -91,12 +91,12 @@ def test_a_holder_that_asks_again_keeps_its_token_and_renews_the_lock(log):
 def test_an_expired_lock_goes_to_the_first_waiter(log):
     log.acquire("a")
     log.wait(5)
-    log.acquire("b", patience=60)
-    log.acquire("c", patience=60)
+    log.acquire("b", queue_ttl=60)
+    log.acquire("c", queue_ttl=60)
     log.wait(4.9)
     assert log.acquire("c")["token"] == 0
     log.wait(0.1)
-    assert log.acquire("c", patience=60)["token"] == 0  # b came before c
+    assert log.acquire("c", queue_ttl=60)["token"] == 0  # b came before c
     taken = log.acquire("b")
     assert taken["token"] == log.index
     assert log.renew("a") == []  # a has lost it for good
@@ -104,9 +104,9 @@ def test_an_expired_lock_goes_to_the_first_waiter(log):
 
 def test_a_silent_waiter_loses_its_place_in_the_queue(log):
     log.acquire("a")
-    log.acquire("dead", patience=6)
+    log.acquire("dead", queue_ttl=6)
     log.wait(4)
-    log.acquire("b", patience=6)
+    log.acquire("b", queue_ttl=6)
     log.wait(2)
     log.release("a")
     assert held() == ["b"]
@@ -116,7 +116,7 @@ def test_an_attempt_without_waiting_never_overtakes_a_waiter(log):
     log.acquire("a")
     log.acquire("b")
     log.release("a")
-    assert log.acquire("hasty", patience=0)["token"] == 0
+    assert log.acquire("hasty", queue_ttl=0)["token"] == 0
     assert not Claim.objects.filter(owner="hasty").exists()
     assert log.acquire("b")["token"] > 0
 
@@ -177,7 +177,7 @@ def test_only_the_holder_notes_a_step_as_done_and_the_newest_hundred_are_kept(lo
 
 def test_sqlite_and_postgresql_give_the_same_answers(database):
     log = Log()
-    answers = [log.acquire("a"), log.acquire("b"), log.acquire("c", patience=0), log.renew("a", "b", "c")]
+    answers = [log.acquire("a"), log.acquire("b"), log.acquire("c", queue_ttl=0), log.renew("a", "b", "c")]
     log.wait(11)
     answers += [log.renew("a"), log.acquire("d", limit=2), log.release("d", "a"), log.acquire("e")]
     assert answers == [
@@ -224,7 +224,7 @@ def test_the_entry_of_a_release_gives_the_lock_to_the_first_waiter(log):
 
 def test_a_release_skips_an_expired_waiter(log):
     log.acquire("a", ttl=30)
-    log.acquire("b", patience=2)
+    log.acquire("b", queue_ttl=2)
     log.wait(3)
     assert log.release("a") == 1
     assert not Claim.objects.exists()
@@ -308,7 +308,7 @@ class LocksModel(RuleBasedStateMachine):
         self.holders = {other: held for other, held in self.holders.items() if other not in forgotten}
         self.waiters = [waiter for waiter in self.waiters if waiter[0] not in forgotten]
         place = next((at for at, waiter in enumerate(self.waiters) if waiter[0] == owner), len(self.waiters))
-        answer = self.log.acquire(owner, ttl=10, patience=6 if waits else 0, limit=self.limit, silent=silent)
+        answer = self.log.acquire(owner, ttl=10, queue_ttl=6 if waits else 0, limit=self.limit, silent=silent)
         if owner in self.holders:
             expected = self.holders[owner][0]
         elif place < self.limit - len(self.holders):

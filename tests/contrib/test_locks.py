@@ -102,7 +102,7 @@ def test_waiters_get_the_lock_in_the_order_of_their_requests(lock_node):
 
 def test_a_release_gives_the_lock_to_a_waiter_without_another_entry(lock_node, monkeypatch):
     """A waiter finds itself among the holders in its host's database."""
-    for name in ("PATIENCE", "FRONT_PATIENCE"):
+    for name in ("QUEUE_TTL", "FRONT_QUEUE_TTL"):
         monkeypatch.setattr(attempt, name, 600.0)  # waiters do not repeat their request during the test
     first = Contender().enters()
     others = [Contender() for _ in range(3)]
@@ -124,7 +124,7 @@ def test_a_waiter_that_notices_its_lock_late_renews_it_first():
     """If more than a third of the ttl is over, the lock is renewed before it is used."""
     made = attempt.Attempt(attempt.Wanted("x", ttl=9.0))
     made.answered({"token": 0, "elapsed": 0, "ahead": 0}, clock.monotonic() - 1.0)
-    made.look([Claim(owner=made.owner, ticket=39, token=40, ttl=9_000_000, expires_at=9_000_000, renewed=41)])
+    made.note_claims([Claim(owner=made.owner, ticket=39, token=40, ttl=9_000_000, expires_at=9_000_000, renewed=41)])
     assert made.handed_over().token == 40
     assert 6 < made.handed_over().remaining <= 9 * 0.85 - 1
     made.answered({"token": 0, "elapsed": 0, "ahead": 0}, clock.monotonic() - 4.0)
@@ -133,10 +133,10 @@ def test_a_waiter_that_notices_its_lock_late_renews_it_first():
 
 
 def test_a_waiter_proposes_nothing_while_it_waits(lock_node, monkeypatch):
-    for name in ("PATIENCE", "FRONT_PATIENCE"):  # no renewal falls due, however slow this machine is
+    for name in ("QUEUE_TTL", "FRONT_QUEUE_TTL"):  # no renewal falls due, however slow this machine is
         monkeypatch.setattr(attempt, name, 600.0)
-    looks, look = [], attempt.Attempt.look
-    monkeypatch.setattr(attempt.Attempt, "look", lambda self, claims: looks.append(look(self, claims)))
+    looks, look = [], attempt.Attempt.note_claims
+    monkeypatch.setattr(attempt.Attempt, "note_claims", lambda self, claims: looks.append(look(self, claims)))
     first = Contender(ttl=600).enters()
     second = Contender()
     wait_until(lambda: waiting())

@@ -38,18 +38,18 @@ def database(request):
     make_tables(Sequence, Invoice)
 
 
-def draw(name="invoice", **options):
+def allocate(name="invoice", **options):
     with transaction.atomic():
         return sequences.next_number(name, **options)
 
 
 def test_numbers_begin_at_1_and_each_name_has_its_own(database):
-    assert [draw(), draw(), draw("order"), draw()] == [1, 2, 1, 3]
+    assert [allocate(), allocate(), allocate("order"), allocate()] == [1, 2, 1, 3]
     assert (sequences.last_number("invoice"), sequences.last_number("order"), sequences.last_number("x")) == (3, 1, 0)
 
 
 def test_a_rolled_back_number_is_drawn_again(database):
-    assert draw() == 1
+    assert allocate() == 1
     with pytest.raises(ZeroDivisionError), transaction.atomic():  # noqa: PT012 (one block is what is tested)
         assert sequences.next_number("invoice") == 2
         raise ZeroDivisionError
@@ -59,7 +59,7 @@ def test_a_rolled_back_number_is_drawn_again(database):
             assert sequences.next_number("invoice") == 3
             raise ZeroDivisionError
         assert sequences.next_number("invoice") == 3
-    assert draw() == 4
+    assert allocate() == 4
 
 
 def test_a_number_outside_a_transaction_is_refused(database):
@@ -70,18 +70,21 @@ def test_a_number_outside_a_transaction_is_refused(database):
 
 def test_a_command_draws_by_its_context(database, monkeypatch):
     ctx = CommandContext(index=7, log_time=START)
-    assert [sequences.draw(ctx, "invoice"), sequences.draw(ctx, "invoice")] == [1, 2]
-    assert sequences.draw(ctx, "invoice", restart="month") == 1
+    assert [sequences.allocate(ctx, "invoice"), sequences.allocate(ctx, "invoice")] == [1, 2]
+    assert sequences.allocate(ctx, "invoice", restart="month") == 1
     monkeypatch.setattr(api, "is_applying", lambda: True)
-    with pytest.raises(TransactionManagementError, match=r"sequences\.draw\(ctx, 'invoice'\)"), transaction.atomic():
+    with (
+        pytest.raises(TransactionManagementError, match=r"sequences\.allocate\(ctx, 'invoice'\)"),
+        transaction.atomic(),
+    ):
         sequences.next_number("invoice")
 
 
 def test_a_sequence_begins_anew_with_its_period(database):
     old, new = NEW_YEAR
-    assert [draw(restart="year", at=at) for at in (old, old, new, old)] == [1, 2, 1, 3]
-    assert [draw(restart="month", at=at) for at in (old, new, new)] == [1, 1, 2]
-    assert draw(restart="day", at=old) == 1
+    assert [allocate(restart="year", at=at) for at in (old, old, new, old)] == [1, 2, 1, 3]
+    assert [allocate(restart="month", at=at) for at in (old, new, new)] == [1, 1, 2]
+    assert allocate(restart="day", at=old) == 1
     assert sequences.last_number("invoice", restart="year", at=new) == 1
 
 
@@ -142,28 +145,28 @@ def test_fields_can_stand_in_migrations():
 
 def test_reset_goes_forward_and_backward_only_where_that_is_said(database):
     sequences.reset("invoice", 1000)
-    assert draw() == 1001
+    assert allocate() == 1001
     with pytest.raises(ValueError, match=r"1001 is used, so numbers from 501 would .* may_repeat=True"):
         sequences.reset("invoice", 500)
-    assert draw() == 1002
+    assert allocate() == 1002
     sequences.reset("invoice", 500, may_repeat=True)
-    assert draw() == 501
+    assert allocate() == 501
     with pytest.raises(ZeroDivisionError), transaction.atomic():  # noqa: PT012 (one block is what is tested)
         sequences.reset("invoice", 7000)
         raise ZeroDivisionError
-    assert draw() == 502
+    assert allocate() == 502
 
 
 @pytest.mark.parametrize(
     ("call", "message"),
     [
-        (lambda: draw(""), "the sequence's name is ''"),
-        (lambda: draw("a:b"), "without ':'"),
-        (lambda: draw("a\0"), "1 to 100 characters"),
-        (lambda: draw("x" * 101), "1 to 100 characters"),
-        (lambda: draw(3), "the sequence's name is 3"),
-        (lambda: draw(restart="week"), "restart is 'week'; it must be one of never, year, month, day"),
-        (lambda: draw(restart="year", at="2026"), "at is '2026'; it must be a date"),
+        (lambda: allocate(""), "the sequence's name is ''"),
+        (lambda: allocate("a:b"), "without ':'"),
+        (lambda: allocate("a\0"), "1 to 100 characters"),
+        (lambda: allocate("x" * 101), "1 to 100 characters"),
+        (lambda: allocate(3), "the sequence's name is 3"),
+        (lambda: allocate(restart="week"), "restart is 'week'; it must be one of never, year, month, day"),
+        (lambda: allocate(restart="year", at="2026"), "at is '2026'; it must be a date"),
         (lambda: sequences.reset("x", -1), "last is -1"),
         (lambda: sequences.reset("x", True), "last is True"),
         (lambda: sequences.reset("x", 2**63), "whole number from 0 to"),
@@ -179,9 +182,9 @@ def test_errors_name_the_wrong_value_and_no_number_is_drawn(inline, call, messag
 
 def test_a_sequence_ends_where_64_bits_do(database):
     sequences.reset("invoice", 2**63 - 2)
-    assert draw() == 2**63 - 1
+    assert allocate() == 2**63 - 1
     with pytest.raises(ValueError, match="is exhausted"):
-        draw()
+        allocate()
 
 
 def test_threads_draw_every_number_exactly_once(inline):  # noqa: F811
@@ -214,7 +217,7 @@ def test_commands_draw_through_the_log(node):  # noqa: F811
     from raftlog.state_machine.commands.registry import registry
 
     def number(ctx, *, fail: bool = False) -> int:
-        drawn = sequences.draw(ctx, "invoice")
+        drawn = sequences.allocate(ctx, "invoice")
         if fail:
             raise IntegrityError("no")
         return drawn

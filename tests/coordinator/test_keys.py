@@ -1,7 +1,7 @@
 """The leader's sequences."""
 
 from raftlog.coordinator.keys import Sequences
-from raftlog.coordinator.messages import Draw
+from raftlog.coordinator.messages import KeyRequest
 from tests.runtime.cluster import Cluster
 
 
@@ -10,25 +10,25 @@ def test_all_nodes_draw_consecutive_keys_above_the_counter_until_it_is_set_back_
         leader = cluster.leader()
         term = cluster.raft(leader).current_term
 
-        def draw(node_id, count=1, counter=0, epoch=0, table="thing"):
-            return cluster.servers[node_id].draw_keys(Draw(table, count, counter, epoch), 20.0)
+        def allocate(node_id, count=1, counter=0, epoch=0, table="thing"):
+            return cluster.servers[node_id].allocate_keys(KeyRequest(table, count, counter, epoch), 20.0)
 
-        assert [draw(node_id, 2) for node_id in cluster.ids] == [(1, term), (3, term), (5, term)]
-        assert draw("a", table="other").first == 1
-        assert draw("b", counter=100).first == 101
-        assert draw("c", epoch=9).first == 1
-        assert draw("a", counter=100).first == 2  # its counter is from before the reset
+        assert [allocate(node_id, 2) for node_id in cluster.ids] == [(1, term), (3, term), (5, term)]
+        assert allocate("a", table="other").first == 1
+        assert allocate("b", counter=100).first == 101
+        assert allocate("c", epoch=9).first == 1
+        assert allocate("a", counter=100).first == 2  # its counter is from before the reset
         other = cluster.followers()[0]
         cluster.isolate(leader)
-        keys = draw(other, counter=1, epoch=9)
+        keys = allocate(other, counter=1, epoch=9)
         assert keys.first == 2
         assert keys.term > term
         cluster.wait(lambda: leader not in cluster.leaders(), "the old leader steps down")
-        assert cluster.servers[leader].draw_keys(Draw("thing", 1, 0, 0), 0.05) is None
+        assert cluster.servers[leader].allocate_keys(KeyRequest("thing", 1, 0, 0), 0.05) is None
 
 
 def test_an_allocation_that_is_requested_again_gets_the_same_keys():
-    sequences, two = Sequences(term=3), Draw("thing", 2, 0, 0)
+    sequences, two = Sequences(term=3), KeyRequest("thing", 2, 0, 0)
     sequences.update("b", {1: two})
     sequences.update("c", {1: two})
     sequences.update("b", {1: two, 2: two})

@@ -199,7 +199,7 @@ def test_a_refused_entry_is_a_conflict_if_the_majority_refused_it_too(held):
     tentative = watch.value_at(5)
     assert held.machine.last_applied == 4
     assert not held.machine.healthy
-    watch.settle(5)
+    watch.accept(5)
     held.join()
     assert decode_apply_result(held.outcomes[0].result).kind is ApplyStatus.CONFLICT
     assert watch.value_at(5) == tentative == watch.history.value_at(5)

@@ -6,7 +6,7 @@ import time
 from tests.isolation.specs import texts
 
 GRACE = 2.0  # seconds for a step that should wait, if no server shows that it does
-PATIENCE = 15.0  # for a step that should end
+WAIT_TIMEOUT = 15.0  # for a step that should end
 QUEUED = 1.2  # for a step that should not wait at all, while a server shows that it does
 LONG = 240.0  # for a setup or a teardown
 
@@ -29,7 +29,7 @@ class Play:
         for number, step in enumerate(self.steps):
             agent = self.sessions[step["session"]]
             if agent in self.running and not self.control:  # a timeout or a deadlock is going to end it
-                self.finish([agent], PATIENCE)
+                self.finish([agent], WAIT_TIMEOUT)
                 self.settle()
             self.now = number
             self.behind[agent].append(number)
@@ -37,7 +37,7 @@ class Play:
             self.settle()
             if self.is_settled:
                 self.side.catch_up()
-        self.finish(self.sessions, PATIENCE)
+        self.finish(self.sessions, WAIT_TIMEOUT)
         return self.steps
 
     def collect(self, timeout):
@@ -66,10 +66,10 @@ class Play:
         ended = self.control[number]["ended"]
         if number in self.overdue or ended is None or ended > self.now:
             return GRACE, 0.0
-        patience = PATIENCE + 30 * self.control[number]["seconds"] * (
+        wait_timeout = WAIT_TIMEOUT + 30 * self.control[number]["seconds"] * (
             ended == number and not self.control[number]["waited"]
         )
-        return patience, PATIENCE if self.control[number]["waited"] else QUEUED
+        return wait_timeout, WAIT_TIMEOUT if self.control[number]["waited"] else QUEUED
 
     def settle(self):
         """Return once every step that is running can be taken to wait."""

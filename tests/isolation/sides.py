@@ -14,7 +14,7 @@ import psycopg
 
 from raftlog.testing.processes import ending_with_caller
 from tests.hosts import HostCluster
-from tests.isolation.play import LONG, PATIENCE, Play
+from tests.isolation.play import LONG, WAIT_TIMEOUT, Play
 from tests.isolation.specs import ROLE, statements, texts
 from tests.postgresql_server import PostgresqlServer
 from tests.waiting import wait_until
@@ -186,7 +186,7 @@ class Side:
         return None
 
     def contents(self):
-        ends = time.monotonic() + 2 * PATIENCE
+        ends = time.monotonic() + 2 * WAIT_TIMEOUT
         while True:
             self.catch_up()
             try:

@@ -46,7 +46,7 @@ def test_an_eager_node_never_gathers():
 
 class GatheringMachine(RecordingMachine):
     max_entries = 256
-    gathers = True
+    collects_batches = True
 
     def __init__(self):
         super().__init__()

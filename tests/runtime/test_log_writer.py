@@ -211,7 +211,7 @@ def leader():
         raft.current_term, raft.voted_for, raft.role = 2, "a", Role.CANDIDATE
         raft.candidacy = Candidacy(0.0, is_first_election=False, leadership_transfer=False)
         roles.become_leader(raft, 0.0)
-        state.settle(0.0)
+        state.process_ready(0.0)
         assert state.begin_log_write(0.0) is not None
     return state
 

@@ -43,7 +43,7 @@ def peer(monitor, channel):
         stopping=False,
         raft=core,
         connection_lost=lambda peer, now: None,
-        settle=lambda now, wake=(): [],
+        process_ready=lambda now, wake=(): [],
     )
     found = Peer(state, "b", channel, lambda: 1.0, start_thread=None)
     state.peers = {"b": found}

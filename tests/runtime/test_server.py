@@ -7,7 +7,7 @@ import pytest
 
 from raftlog.consensus.entries import CLIENT_KINDS
 from raftlog.consensus.state import Role
-from raftlog.coordinator.messages import ClaimStatus, Draw, WriteLockClaim
+from raftlog.coordinator.messages import ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.exceptions import DiskFull, NodeCannotApply, NodeUnavailable, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
@@ -312,4 +312,4 @@ def test_a_node_that_has_stopped_refuses_calls_at_once():
         with pytest.raises(NodeUnavailable, match="the node is stopping"):
             server.read(60.0, print)
         assert server.claim_write_lock(WriteLockClaim(b"k" * 24, "", 60.0, 60.0)).status is ClaimStatus.STOPPING
-        assert server.draw_keys(Draw("thing", 1, 0, 0), 60.0) is None
+        assert server.allocate_keys(KeyRequest("thing", 1, 0, 0), 60.0) is None

@@ -120,12 +120,12 @@ class SimulatedClient:
         if simulation.now > self.give_up_at and not simulation.is_ending:
             self._give_up()
             return
-        patience = rng.uniform(0.2, 2.0)
+        wait_timeout = rng.uniform(0.2, 2.0)
         if self.node.is_up:
-            self.node.propose(self.payload, patience, lambda outcomes: self._answered(number, outcomes))
+            self.node.propose(self.payload, wait_timeout, lambda outcomes: self._answered(number, outcomes))
         else:
-            patience = rng.uniform(0.02, 0.2)
-        simulation.after(patience * 1.2, lambda: self._still_waiting(number))
+            wait_timeout = rng.uniform(0.02, 0.2)
+        simulation.after(wait_timeout * 1.2, lambda: self._still_waiting(number))
 
     def _still_waiting(self, number: int) -> None:
         """No answer has come in time. Send the same proposal again, mostly through another node."""
@@ -184,11 +184,11 @@ class SimulatedClient:
             self._think()
             return
         node = self.node
-        patience = rng.uniform(0.2, 1.0)
+        wait_timeout = rng.uniform(0.2, 1.0)
         if node.is_up:
             committed = len(simulation.safety.committed)
-            node.read(patience, lambda index, reason: self._read_answered(number, node, index, committed))
-        simulation.after(patience * 1.2, lambda: self._read_still_waiting(number))
+            node.read(wait_timeout, lambda index, reason: self._read_answered(number, node, index, committed))
+        simulation.after(wait_timeout * 1.2, lambda: self._read_still_waiting(number))
 
     def _read_still_waiting(self, number: int) -> None:
         if number == self.number:

@@ -258,7 +258,7 @@ class Snapshots:
             now = state.monitor.monotonic()
             kept = raft.restore_snapshot(base, now)
             self.restoring, self._content = base, content
-            afterwards = state.settle(now, wake=state.peers)
+            afterwards = state.process_ready(now, wake=state.peers)
         node.simulation.trace("restore", node.node_id, base.index, "log kept" if kept else "log reset")
         run(afterwards)
 

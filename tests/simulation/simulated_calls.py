@@ -91,7 +91,7 @@ class NodeCalls:
             state.coordinator.locks.node_lost(peer, now)
             if state.raft.leader_id == peer:
                 state.raft.suspect_leader(peer, now)
-            afterwards = state.settle(now, wake=(peer,))
+            afterwards = state.process_ready(now, wake=(peer,))
         run(afterwards)
 
     def transfer_leadership(self, to: str) -> None:
@@ -103,7 +103,7 @@ class NodeCalls:
             now = state.monitor.monotonic()
             with contextlib.suppress(NotLeader, ValueError):  # a real operator would see the error
                 state.raft.transfer_leadership(to, now)
-            afterwards = state.settle(now, wake=state.peers)
+            afterwards = state.process_ready(now, wake=state.peers)
         run(afterwards)
 
     # Operators

@@ -333,7 +333,7 @@ class SimulatedNode(NodeCalls):
 
     def _settle(self) -> DeferredCalls:
         with self.state.monitor:
-            return self.state.settle(self.state.monitor.monotonic(), wake=self.peers)
+            return self.state.process_ready(self.state.monitor.monotonic(), wake=self.peers)
 
     def _after(self) -> None:
         state = self.state
@@ -402,7 +402,7 @@ class SimulatedNode(NodeCalls):
         self.disk.waited = waited  # this time has already passed, outside the monitor
         with state.monitor:
             state.end_log_write(work, succeeded)
-            afterwards = state.settle(state.monitor.monotonic())
+            afterwards = state.process_ready(state.monitor.monotonic())
         if not succeeded:
             state.log_sync_work.take()  # type: ignore[attr-defined]
             self.simulation.count("disk full")

@@ -196,7 +196,7 @@ class SnapshotCluster(runtime.Cluster):
 
     def compact(self, *node_ids):
         for node_id in node_ids:
-            assert self.compactors[node_id].look() > 0
+            assert self.compactors[node_id].compact_if_due() > 0
 
     def wait_equal(self):
         def reached():

@@ -74,7 +74,7 @@ def test_the_log_is_compacted_while_entries_are_written(cluster):
     """The log-sync thread waits for the compaction, and nothing is written meanwhile."""
     for _ in range(10):
         cluster.write(20)
-        cluster.compactors[cluster.leader()].look()
+        cluster.compactors[cluster.leader()].compact_if_due()
     cluster.wait_equal()
 
 
@@ -82,15 +82,15 @@ def test_compaction_keeps_entries_that_the_database_could_lose(cluster):
     """The database is durable only up to entry 40. The log keeps the entries after that."""
     compactor = cluster.compactors["a"]
     compactor._make_durable = lambda: 40
-    assert compactor.look() == 40
+    assert compactor.compact_if_due() == 40
 
 
 def test_compaction_keeps_entries_that_another_part_needs(cluster):
     """Another node may still need the entries after 30."""
     compactor = cluster.compactors["a"]
     compactor.floors += [lambda: 60, lambda: 30]
-    assert compactor.look() == 30
-    assert compactor.look() == 0
+    assert compactor.compact_if_due() == 30
+    assert compactor.compact_if_due() == 0
 
 
 def test_a_compaction_that_found_the_disk_full_is_tried_again(cluster):
@@ -98,8 +98,8 @@ def test_a_compaction_that_found_the_disk_full_is_tried_again(cluster):
     compactor, store = cluster.compactors["a"], cluster.log_stores["a"]
     compactor.floors.append(lambda: 30)
     with patch.object(store, "compact_to", side_effect=DiskFull("no room")):
-        assert compactor.look() == 0
-    assert compactor.look() == store.base.index == 30
+        assert compactor.compact_if_due() == 0
+    assert compactor.compact_if_due() == store.base.index == 30
 
 
 def test_compaction_fails_if_the_database_cannot_be_made_durable(cluster):
@@ -110,7 +110,7 @@ def test_compaction_fails_if_the_database_cannot_be_made_durable(cluster):
 
     compactor._make_durable = fail
     with pytest.raises(SnapshotError):
-        compactor.look()
+        compactor.compact_if_due()
 
 
 def test_an_only_member_without_its_database_gets_an_error_with_the_ways_out(tmp_path):
@@ -155,23 +155,23 @@ def has_secret(directory):
 def test_a_quiet_site_seals_its_only_file_and_removes_it_at_the_age_limit(quiet, tmp_path):
     seen = []
     for quiet.days in (3, 4, 6, 8, 20):
-        seen.append((quiet.look(), quiet.status()["files"], has_secret(tmp_path)))
+        seen.append((quiet.compact_if_due(), quiet.status()["files"], has_secret(tmp_path)))
     assert seen == [(0, 1, True), (0, 2, True), (0, 2, True), (3, 1, False), (0, 1, False)]
 
 
 def test_a_log_that_is_larger_than_the_free_space_is_compacted_as_far_as_followers_allow(quiet):
     follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
     quiet._state.log_store.seal()
-    assert quiet.look() == 0
+    assert quiet.compact_if_due() == 0
     quiet._free_space = lambda: 1000
-    assert (quiet.look(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
+    assert (quiet.compact_if_due(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
     follower.match_index = 3
-    assert quiet.look() == 3
+    assert quiet.compact_if_due() == 3
 
 
 def test_a_request_waits_for_a_running_follower_but_not_for_one_that_is_down(quiet, tmp_path):
     follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
     requests_of(quiet)["compact_log"]({"index": 2})
-    assert (quiet.look(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
+    assert (quiet.compact_if_due(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
     follower.acked_at = 0.0
-    assert (quiet.look(), quiet.status()["first_index"], has_secret(tmp_path)) == (3, 4, False)
+    assert (quiet.compact_if_due(), quiet.status()["first_index"], has_secret(tmp_path)) == (3, 4, False)

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from django.db import connections, transaction
 
-from raftlog.backends.sqlite3 import kept
+from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3.versions import Versions
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.consensus.log_base import LogBase
@@ -218,7 +218,7 @@ def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp
     replicated.run("INSERT INTO parent (name, rank) VALUES (hex(zeroblob(5000000)), 2)")
     snapshot_of(replicated, tmp_path / "snapshot")
     replicated.connection.close()
-    kept.close_all()
+    idle_pool.close_all()
     if is_new:
         (tmp_path / "db.sqlite3-filling").touch()
     wal, sizes = tmp_path / "db.sqlite3-wal", []

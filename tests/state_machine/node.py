@@ -10,7 +10,7 @@ from django.db import connections
 from raftlog.client.node_log import log_for
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, KEY
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, DrawnKeys
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.ports import NOT_PROPOSED, UNKNOWN, Outcome
 from raftlog.state_machine.apply import DatabaseStateMachine
@@ -35,7 +35,7 @@ class OneNode:
         self.write_locks: list[tuple[bytes, bool]] = []
         self.released: list[bytes] = []
         self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was drawn
-        self._drawing = threading.Lock()
+        self._allocating = threading.Lock()
         # Faults. Each takes the payloads of one proposal and says whether it strikes.
         self.unavailable = False
         self.lose_answer = lambda payloads: False  # applied, but the caller hears nothing
@@ -96,11 +96,11 @@ class OneNode:
             self.write_locks.append((claim.key, claim.is_schema_lock))
         return ClaimAnswer(ClaimStatus.HELD, 1, is_fresh=True)
 
-    def draw_keys(self, draw, timeout):
-        with self._drawing:
+    def allocate_keys(self, draw, timeout):
+        with self._allocating:
             first = max(draw.counter, self._sequences.get((draw.table, draw.epoch), 0)) + 1
             self._sequences[draw.table, draw.epoch] = first + draw.count - 1
-        return DrawnKeys(first, 1)
+        return AllocatedKeys(first, 1)
 
     def release_write_lock(self, key):
         self.released.append(key)

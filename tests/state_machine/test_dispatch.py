@@ -35,7 +35,7 @@ def test_a_command_fails_once_the_other_hosts_have_confirmed_its_error(sqlite, m
 
     def confirm(entry):
         held.append((entry.index, machine.last_applied))
-        machine.watch.settle(entry.index)
+        machine.watch.accept(entry.index)
 
     monkeypatch.setattr(machine.watch, "hold", confirm)
     log = opened()

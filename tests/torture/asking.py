@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload
-from raftlog.coordinator.messages import ClaimAnswer, Draw, DrawnKeys, WriteLockClaim
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
 from raftlog.exceptions import (
     CommandFailed,
     NodeUnavailable,
@@ -254,8 +254,8 @@ class AttachedNode:
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return self._nodes.client(self._nodes.pinned).claim_write_lock(claim)
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
-        return self._nodes.client(self._nodes.pinned).draw_keys(draw, timeout)
+    def allocate_keys(self, draw: KeyRequest, timeout: float) -> AllocatedKeys | None:
+        return self._nodes.client(self._nodes.pinned).allocate_keys(draw, timeout)
 
     def release_write_lock(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).release_write_lock(key)

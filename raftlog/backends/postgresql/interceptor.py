@@ -169,7 +169,7 @@ class StatementInterceptor(Transaction):
         if info.sets_context and info.calls == {"set_config"}:  # Django's first statement needs no leader
             return self.local
         self.wait_until_fresh()
-        self.local.look(0.0 if info.calls else CATALOG_AGE)
+        self.local.refresh_schema(0.0 if info.calls else CATALOG_AGE)
         return None if self.local.schema.needs_primary(info.words, info.calls) else self.local
 
     def _run_outside(self, session: Session, call: Call) -> None:

@@ -131,7 +131,7 @@ class Session:
         _catalogs[self.database] = version, (catalog := catalog if known == version else Catalog()), clock.monotonic()
         self.schema.share(version, catalog)
 
-    def look(self, max_age: float = CATALOG_AGE) -> None:
+    def refresh_schema(self, max_age: float = CATALOG_AGE) -> None:
         """Outside a transaction, bring `schema` up to date."""
         version, catalog, seen_at = _catalogs.get(self.database) or (0, Catalog(), -inf)
         if clock.monotonic() - seen_at < max_age:

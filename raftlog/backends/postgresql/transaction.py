@@ -43,7 +43,7 @@ from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
 from raftlog.state_machine.commands.context import is_applying, runs_command
-from raftlog.state_machine.metadata.changes import Gatherer
+from raftlog.state_machine.metadata.changes import ChangeCollector
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import as_sum, row_number
 from raftlog.state_machine.transactions.fragments import FRAGMENTS_EXPIRED
@@ -467,7 +467,7 @@ class _Summary:
         self._table_schemas = table_schemas
         self.differences: dict[str, int] = defaultdict(int)
         self.replayed: list[str] = []
-        self.feed = Gatherer()
+        self.feed = ChangeCollector()
 
     def adding(self, changes: Iterable[Captured]) -> Iterator[Captured]:
         for change in changes:

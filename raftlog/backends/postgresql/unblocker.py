@@ -18,7 +18,7 @@ from raftlog.runtime import clock
 logger = logging.getLogger("raftlog.apply")
 
 CHECK_INTERVAL: Final = 0.1  # seconds
-PATIENCE: Final = 3.0  # seconds for which a transaction may block
+BLOCKING_TIMEOUT: Final = 3.0  # seconds for which a transaction may block
 RECONNECT_AFTER: Final = 1.0  # seconds
 # A transaction that has only read, such as that of pg_dump, and that is not one of raftlog's, which may be waiting for
 # this very entry. Those read raftlog_appliedindex, and unlike pg_dump never raftlog_fragments.
@@ -29,7 +29,7 @@ FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE l.pid = a.pid"""
 # Such readers get as long as they would on a standby of PostgreSQL's own replication, where -1 means no limit.
 _UNBLOCK: Final = f"""
 SELECT a.pid, coalesce(a.application_name, ''), a.state, left(a.query, 200),
-    CASE WHEN is_reader AND %(spares_readers)s
+    CASE WHEN is_reader AND %(exempts_readers)s
          THEN CASE WHEN delay >= 0 AND (%(waited)s::jsonb ->> a.pid::text)::float >= delay
                    THEN pg_terminate_backend(a.pid) END
          WHEN a.pid = ANY(%(overdue)s) THEN pg_terminate_backend(a.pid) END
@@ -55,18 +55,18 @@ class Unblocker(threading.Thread):
     It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
     """
 
-    def __init__(self, connection: psycopg.Connection[Any], *, spares_readers: bool = True) -> None:
+    def __init__(self, connection: psycopg.Connection[Any], *, exempts_readers: bool = True) -> None:
         super().__init__(name="raftlog-unblocker", daemon=True)
         self._pid = connection.info.backend_pid
         self._parameters = parameters_of(connection)
         self._stopping = threading.Event()
         # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
         self._open: object = None
-        self.patience = PATIENCE  # likewise, for that transaction
-        self._spares_readers = spares_readers
+        self.timeout = BLOCKING_TIMEOUT  # likewise, for that transaction
+        self._exempts_readers = exempts_readers
 
-    def begun(self, patience: float = PATIENCE) -> None:
-        self._open, self.patience = object(), patience
+    def begun(self, timeout: float = BLOCKING_TIMEOUT) -> None:
+        self._open, self.timeout = object(), timeout
 
     def ended(self) -> None:
         self._open = None
@@ -77,7 +77,7 @@ class Unblocker(threading.Thread):
     @contextmanager
     def watching(self) -> Iterator[None]:
         """Run the thread for the duration of one block."""
-        self._spares_readers = False
+        self._exempts_readers = False
         self.start()
         self.begun(0.0)
         try:
@@ -109,8 +109,8 @@ class Unblocker(threading.Thread):
             now, blockers = clock.monotonic(), []
             if seen is not None and seen is self._open:
                 waited = {pid: now - since for pid, since in blocking_since.items()}
-                overdue = [pid for pid, seconds in waited.items() if seconds >= self.patience]
-                arguments = {"overdue": overdue, "waited": json.dumps(waited), "spares_readers": self._spares_readers}
+                overdue = [pid for pid, seconds in waited.items() if seconds >= self.timeout]
+                arguments = {"overdue": overdue, "waited": json.dumps(waited), "exempts_readers": self._exempts_readers}
                 blockers = connection.execute(_UNBLOCK, arguments | {"pid": self._pid}).fetchall()
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
             seen = self._open

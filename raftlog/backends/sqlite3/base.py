@@ -15,7 +15,7 @@ from typing import Any
 from django.db.backends.sqlite3 import base as stock
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
-from raftlog.backends.sqlite3 import kept, overrides
+from raftlog.backends.sqlite3 import idle_pool, overrides
 from raftlog.backends.sqlite3.apply_port import ApplyPort
 from raftlog.backends.sqlite3.connection import Connection, Cursor
 from raftlog.backends.sqlite3.connection_lock import gate
@@ -74,7 +74,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
-        while not self._makes_file and (transaction := kept.take(self._opened_with)) is not None:
+        while not self._makes_file and (transaction := idle_pool.take(self._opened_with)) is not None:
             if not transaction.has_lost_its_file():
                 return transaction.connection
             transaction.close()
@@ -82,16 +82,16 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return new
 
     def _close(self) -> None:
-        """Keep the raw connection open for reuse if it is as good as a new one (see kept.py)."""
+        """Keep the raw connection open for reuse if it is as good as a new one (see idle_pool.py)."""
         transaction: Transaction | None = self.connection and self.connection.transaction
-        is_spoiled = self._makes_file or self.in_atomic_block or self.errors_occurred
+        is_unusable = self._makes_file or self.in_atomic_block or self.errors_occurred
         # A test database, whose log holds the write lock, is deleted after close().
-        if transaction is None or is_spoiled or transaction.has_own_settings or transaction.log.holds_write_lock:
+        if transaction is None or is_unusable or transaction.has_own_settings or transaction.log.holds_write_lock:
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:
             transaction.prepare_for_reuse()
-        kept.keep(self._opened_with, transaction)
+        idle_pool.keep(self._opened_with, transaction)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()

@@ -182,7 +182,7 @@ class Connection(sqlite3.Connection):
         return super().blobopen(*arguments, readonly=True, **keywords)
 
     def reset(self) -> None:
-        """Close the application's cursors and undo its settings, so that the connection can be reused (kept.py)."""
+        """Close the application's cursors and undo its settings, so that idle_pool.py can reuse the connection."""
         for cursor in self.given_cursors():
             cursor.close()
         self.row_factory, self.text_factory = None, str

@@ -124,7 +124,7 @@ class FastInsert:
     def _may_skip_run(self, parameters: Sequence[Any]) -> bool:
         """Return whether the statement may be proposed without running it, and if so prepare the connection."""
         transaction = self._transaction
-        if transaction.cluster.is_settled or not transaction.in_autocommit:
+        if transaction.cluster.is_requested or not transaction.in_autocommit:
             return False
         if has_large_values(parameters):
             return False

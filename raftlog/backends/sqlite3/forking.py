@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from django.db import connections
 
-from raftlog.backends.sqlite3 import kept
+from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3.connection_lock import gate
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.log_fields import log_fields
@@ -123,7 +123,7 @@ def _after_fork_in_child() -> None:
     for wrapper in wrappers:  # under uWSGI, a thread other than the forking one may notice the fork first
         if getattr(wrapper.connection, "transaction", None) in others:
             wrapper.connection = None
-    kept.forked()
+    idle_pool.forked()
     for wrapper in _own_wrappers():
         wrapper.forked()
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 FEW_CHANGES: Final = 8
 # A transaction must be idle for this many times as long as its last redo took, so that redoing never dominates it.
-PATIENCE: Final = 4
+IDLE_FACTOR: Final = 4
 
 
 class Paused(NamedTuple):
@@ -89,11 +89,11 @@ class Pausing:
     def _is_exempt(self) -> bool:
         cluster = self._transaction.cluster
         held = cluster.held
-        return bool(cluster.is_settled and not (held and held.loss))
+        return bool(cluster.is_requested and not (held and held.loss))
 
     def _give_way(self) -> None:
         assert self._limit is not None
-        if self._transaction.cluster.is_settled or self._limit.has_interrupted:
+        if self._transaction.cluster.is_requested or self._limit.has_interrupted:
             self._transaction.die(self._interruption())
             return
         try:
@@ -123,7 +123,7 @@ class Pausing:
     def is_cheap(self) -> bool:
         """Return whether the transaction may be paused, and has so few changes that redoing them is no great cost."""
         transaction = self._transaction
-        return not transaction.cluster.is_settled and len(transaction.capture.sink.changes) <= FEW_CHANGES
+        return not transaction.cluster.is_requested and len(transaction.capture.sink.changes) <= FEW_CHANGES
 
     def pause(self) -> None:
         transaction = self._transaction
@@ -141,7 +141,7 @@ class Pausing:
                 if old is None and table.autoincrement
             )
             transaction.read_set.add_tables(transaction.keys.counted(inserted))
-            transaction.read_set.settle()
+            transaction.read_set.resolve()
         self.paused = Paused(sink.changes, dict(sink.table_schemas), transaction.capture.schema.version)
         transaction.give_up_hosts_write_lock()
         transaction.state = State.PAUSED
@@ -178,4 +178,4 @@ class Pausing:
         sink.table_schemas.update(table_schemas)
         sink.changes, sink.enabled, self.has_resumed = changes, True, True
         if self._limit is not None:
-            self._limit.allow_idling(PATIENCE * (clock.monotonic() - began_at))
+            self._limit.allow_idling(IDLE_FACTOR * (clock.monotonic() - began_at))

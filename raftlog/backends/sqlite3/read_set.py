@@ -90,7 +90,7 @@ class ReadSet:
             self._analyse(follows_joins=True)
             self._has_joins = False
 
-    def settle(self, *, targets_only: bool = False) -> Reads:
+    def resolve(self, *, targets_only: bool = False) -> Reads:
         """Return everything read so far or, with `targets_only`, what counts under snapshot isolation."""
         self._analyse(follows_joins=True)
         return self._targets if targets_only else self._reads

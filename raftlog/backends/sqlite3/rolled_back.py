@@ -128,7 +128,7 @@ class RolledBackTransaction(BaseTransaction):
     @contextmanager
     def changing_schema(self) -> Iterator[None]:
         """Hold the schema lock outside a transaction, unless a schema editor already does."""
-        if self.cluster.is_settled or self.cluster.has_schema_lock:
+        if self.cluster.is_requested or self.cluster.has_schema_lock:
             yield
             return
         self.cluster.lock_schema()
@@ -158,7 +158,7 @@ class RolledBackTransaction(BaseTransaction):
             self._abandon()
 
     def _make_entry(self) -> WriteSet | None:
-        write_set = self._gather()
+        write_set = self._collect()
         if write_set is not None and write_set.is_schema:
             self._dry_run(write_set)
         return write_set
@@ -178,7 +178,7 @@ class RolledBackTransaction(BaseTransaction):
     def _dry_run(self, write_set: WriteSet) -> None:
         """Apply a schema entry as every host will, then roll it back. Raises the error that the log would cause."""
         with self.internal():
-            unread, kept = self.altering.settle()
+            unread, kept = self.altering.classify()
             self._roll_back_locally()
             apply_result = self.altering.dry_run(write_set, unread, kept, applies_inline=self.log.holds_write_lock)
         if apply_result.kind is not ApplyStatus.APPLIED:
@@ -188,7 +188,7 @@ class RolledBackTransaction(BaseTransaction):
         self.cluster.take_to_commit(holder)
 
     @abstractmethod
-    def _gather(self) -> WriteSet | None:
+    def _collect(self) -> WriteSet | None:
         """Return the write set, or None if nothing changed. Raises if the transaction itself violates a constraint."""
 
     @abstractmethod

@@ -81,7 +81,7 @@ class RowLocks:
     def take(self, contention: Contention) -> bool:
         """Wait for the locks on the contention's rows, and return whether it has waited. It may not get them."""
         transaction = self._transaction
-        if not contention.rows or self._was_asked or transaction.cluster.is_settled:
+        if not contention.rows or self._was_asked or transaction.cluster.is_requested:
             return False
         if transaction.state is State.WRITING:  # this host must be able to apply the previous holder's entry
             transaction.pausing.pause()
@@ -104,7 +104,7 @@ class RowLocks:
         if self.statement is not None:
             self.statement.note(rows, {table.lower() for table, _ in rows})
         elif rows and (work := effects.current()) is not None:
-            targets = self._transaction.read_set.settle(targets_only=True)
+            targets = self._transaction.read_set.resolve(targets_only=True)
             tables = [*targets.tables, *(table for table, _ in targets.rows)]
             work.contention.note(rows, self._written.union(map(str.lower, tables)))
 

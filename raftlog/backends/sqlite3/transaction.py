@@ -28,7 +28,7 @@ from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.database_state import DatabaseState
 from raftlog.backends.sqlite3.file import DatabaseFile
-from raftlog.backends.sqlite3.keys import DrawnKeys
+from raftlog.backends.sqlite3.keys import TransactionKeys
 from raftlog.backends.sqlite3.pause import Pausing
 from raftlog.backends.sqlite3.read_set import ReadSet
 from raftlog.backends.sqlite3.rolled_back import RolledBackTransaction
@@ -92,7 +92,7 @@ class Transaction(RolledBackTransaction):
         self.altering = Altering(self.cursor, self.applier, self.capture)
         self.database = DatabaseState(self.cursor, self.authorizer)
         self.savepoints = Savepoints(self.execute_internally)
-        self.keys = DrawnKeys(self.applier)
+        self.keys = TransactionKeys(self.applier)
         # The tables whose rows were written or dropped since a schema editor was opened, or None if none is open.
         self.unchecked: set[str] | None = None
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
@@ -177,7 +177,7 @@ class Transaction(RolledBackTransaction):
             [(self._defers_foreign_keys,)] = self.cursor.execute("PRAGMA defer_foreign_keys").fetchall()
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
-        """Work that runs optimistically draws its keys, also in a retry, which would otherwise take those of others."""
+        """Optimistic work gets keys from the leader, also in a retry, which would otherwise take those of others."""
         work = effects.current()
         if work is None or not work.can_retry or self.in_autocommit or self._locked_at_once:
             return None
@@ -193,7 +193,7 @@ class Transaction(RolledBackTransaction):
             gives_way = self.state is State.WRITING and self.pausing.is_cheap()
             if gives_way:  # or the host's other writers and its node would wait for the leader too
                 self.pausing.pause()
-            keys = self.lock.outside(self.keys.draw, self.log, *request)
+            keys = self.lock.outside(self.keys.allocate, self.log, *request)
             if gives_way:
                 self.pausing.resume()
             return keys
@@ -246,7 +246,7 @@ class Transaction(RolledBackTransaction):
 
     def _take_hosts_write_lock(self) -> None:
         timeout = self.lock_timeout()
-        if not self.cluster.is_settled:
+        if not self.cluster.is_requested:
             if self._wait(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
                 return
             self._wait(self.cluster.take)
@@ -295,7 +295,7 @@ class Transaction(RolledBackTransaction):
 
     def check_since(self, base: int, changed: Iterable[tuple[TableSchema, Any, Any]]) -> None:
         """Raise Refused if an entry after `base` changed something that the transaction read or wrote."""
-        reads = self.read_set.settle()
+        reads = self.read_set.resolve()
         rows, tables = list(reads.rows), set(self.additions.tables)
         for table_schema, old, _ in changed:
             tables.add(table_schema.name)
@@ -325,7 +325,7 @@ class Transaction(RolledBackTransaction):
             if (contention := self.row_locks.statement) is not None:
                 self.row_locks.take(contention)
             self.start_writing(attempt if contention is None or contention.needs_write_lock(attempt) else 1)
-            is_optimistic = not self.cluster.is_settled
+            is_optimistic = not self.cluster.is_requested
             run()
             self.commit()
         except BaseException as error:
@@ -342,7 +342,7 @@ class Transaction(RolledBackTransaction):
 
     def write_under_lock(self, take: Callable[[], None]) -> None:
         """Start or continue writing under the cluster's write lock, which `take` takes. Raises like start_writing()."""
-        if self.state is State.WRITING and not self.cluster.is_settled:
+        if self.state is State.WRITING and not self.cluster.is_requested:
             self.pausing.pause()
         if self.state is not State.WRITING:
             self._wait(take)
@@ -414,7 +414,7 @@ class Transaction(RolledBackTransaction):
         self.capture.committed()
         self._abandon()
 
-    def _gather(self) -> WriteSet | None:
+    def _collect(self) -> WriteSet | None:
         self.file.check()
         with self.internal():
             sink = self.capture.sink
@@ -425,12 +425,12 @@ class Transaction(RolledBackTransaction):
             enforced = self.database.pragma("foreign_keys")
             if enforced:
                 self.capture.check_foreign_keys()
-            drawn, counted = self.keys.settle(builder)
+            allocated, counted = self.keys.origins(builder)
             self.read_set.add_tables(counted)
-            reads = self.read_set.settle(targets_only=self.snapshot_isolation)
+            reads = self.read_set.resolve(targets_only=self.snapshot_isolation)
             write_set = self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
             self.growth = self._bytes_beyond_file() if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS) else 0
-        write_set.drawn = drawn
+        write_set.allocated = allocated
         if self._locked_at_once and (held := self.cluster.held) and not held.claim.is_schema_lock:
             write_set.flags |= SOLE_WRITER
         return write_set
@@ -500,7 +500,7 @@ class Transaction(RolledBackTransaction):
         self.row_locks.release()
 
     def prepare_for_reuse(self) -> None:
-        """Prepare the connection for reuse by any thread after Django has closed it (see kept.py)."""
+        """Prepare the connection for reuse by any thread after Django has closed it (see idle_pool.py)."""
         with self.lock:
             self._abandon()
             self.manual = False

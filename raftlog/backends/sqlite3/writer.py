@@ -68,7 +68,7 @@ class Writer:
         """Record the statement that has just run as an addition, if possible. Under the lock that gains nothing."""
         transaction = self._transaction
         with transaction.internal():
-            if transaction.cluster.is_settled or not transaction.additions.replace_rows(parsed, parameters, start):
+            if transaction.cluster.is_requested or not transaction.additions.replace_rows(parsed, parameters, start):
                 return False
             if transaction.additions.columns(parsed.table).indexed & {*parsed.added, *parsed.assigned}:
                 transaction.read_set.defer(parsed.table, info, parameters)

@@ -25,14 +25,14 @@ from raftlog.runtime import clock
 
 # Seconds after which a silent waiter loses its place. The first FRONT waiters get less time, because a free lock waits
 # for them.
-PATIENCE: Final = 6.0
-FRONT_PATIENCE: Final = 2.0
+QUEUE_TTL: Final = 6.0
+FRONT_QUEUE_TTL: Final = 2.0
 FRONT: Final = 3
 # Seconds between polls for the first waiter. The others poll up to SLOWEST times less often.
-SHORTEST_LOOK, LONGEST_LOOK = 0.02, 0.05
+SHORTEST_POLL, LONGEST_POLL = 0.02, 0.05
 SLOWEST: Final = 6
 # After the queue has moved, waiters poll sooner: after this many seconds, or this fraction of the time since it moved.
-QUICKEST_LOOK: Final = 0.004
+QUICKEST_POLL: Final = 0.004
 SLOWING: Final = 0.2
 SHORTEST_ASK: Final = 0.2  # seconds between speculative proposals
 SHORTEST_WAIT: Final = 0.5  # minimum seconds to wait for an answer, even if `wait` is about to expire
@@ -116,15 +116,15 @@ class Attempt:
             "name": self.wanted.name,
             "owner": self.owner,
             "ttl": microseconds(self.wanted.ttl),
-            "patience": microseconds(self._patience()) if self._queues else 0,
+            "queue_ttl": microseconds(self._queue_ttl()) if self._queues else 0,
             "limit": self.wanted.limit,
             "label": (self.wanted.label or default_label())[:NAME_LENGTH],
             "silent": self._silent(),
         }
 
-    def _patience(self) -> float:
+    def _queue_ttl(self) -> float:
         """Return the seconds of silence after which this waiter loses its place."""
-        return FRONT_PATIENCE if self._ahead(self._claims) < self.wanted.limit - 1 + FRONT else PATIENCE
+        return FRONT_QUEUE_TTL if self._ahead(self._claims) < self.wanted.limit - 1 + FRONT else QUEUE_TTL
 
     def _silent(self) -> dict[str, int]:
         """Return the claims that went a whole lifetime unrenewed, as owner -> index of the last renewal."""
@@ -154,7 +154,7 @@ class Attempt:
             self._ask_at = self._asked_at  # the answer took longer than the ttl: asking again renews the lock
         else:
             self._queued_at = sent_at
-            self._ask_at = self._asked_at + PATIENCE / 3
+            self._ask_at = self._asked_at + QUEUE_TTL / 3
         self._give_up_if_over()
         return None
 
@@ -197,10 +197,10 @@ class Attempt:
     def pause(self) -> float:
         """Return the seconds until the next poll."""
         place = 1 + self._ahead(self._claims)
-        quick: float = max(QUICKEST_LOOK * place, (clock.monotonic() - self._moved_at) * SLOWING)
-        return min(quick, _random.uniform(SHORTEST_LOOK, LONGEST_LOOK) * min(place, SLOWEST))
+        quick: float = max(QUICKEST_POLL * place, (clock.monotonic() - self._moved_at) * SLOWING)
+        return min(quick, _random.uniform(SHORTEST_POLL, LONGEST_POLL) * min(place, SLOWEST))
 
-    def look(self, claims: list[Claim]) -> None:
+    def note_claims(self, claims: list[Claim]) -> None:
         """Record the lock's current claims, as read from the local database."""
         if {claim.owner for claim in claims if claim.token} != {claim.owner for claim in self._claims if claim.token}:
             self._moved_at = clock.monotonic()
@@ -212,7 +212,7 @@ class Attempt:
         """Return whether the rows or the elapsed time justify another request. Raises LockNotAcquired."""
         self._give_up_if_over()
         now = clock.monotonic()
-        if now >= self._ask_at or (self._failure is None and now >= self._asked_at + self._patience() / 3):
+        if now >= self._ask_at or (self._failure is None and now >= self._asked_at + self._queue_ttl() / 3):
             return True
         if self._answer is None or self._failure is not None:
             return False

@@ -95,7 +95,7 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
     attempt = Attempt(wanted)
     lease: Lease | None = None
     try:
-        attempt.look(await steps.call(claims_of, wanted.name))
+        attempt.note_claims(await steps.call(claims_of, wanted.name))
         while lease is None:
             sent_at = clock.monotonic()
             acquire = commands.acquire.with_options(timeout=attempt.timeout())
@@ -104,7 +104,7 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
             except RETRYABLE as error:
                 attempt.failed(error)
             while lease is None:
-                attempt.look(await steps.call(claims_of, wanted.name))
+                attempt.note_claims(await steps.call(claims_of, wanted.name))
                 lease = attempt.handed_over()
                 if lease is not None or attempt.should_ask():
                     break

@@ -33,12 +33,12 @@ def acquire(
     name: str,
     owner: str,
     ttl: int,
-    patience: int = 0,
+    queue_ttl: int = 0,
     limit: int = 1,
     label: str = "",
     silent: dict[str, int] | None = None,
 ) -> dict[str, int]:
-    """Hold the lock for `ttl` microseconds, or queue for it for `patience` microseconds (not at all if 0).
+    """Hold the lock for `ttl` microseconds, or queue for it for `queue_ttl` microseconds (not at all if 0).
 
     A holder that repeats the request keeps its token, and a waiter keeps its place.
 
@@ -59,8 +59,8 @@ def acquire(
     claim = found or Claim(ticket=ctx.index, name=name, owner=owner, label=label, since=ctx.now)
     if not claim.token and ahead < limit - (len(claims) - len(waiting)):
         claim.token, claim.since = ctx.index, ctx.now
-    if claim.token or found or patience:
-        claim.ttl, claim.patience, claim.renewed = ttl, patience, ctx.index
+    if claim.token or found or queue_ttl:
+        claim.ttl, claim.queue_ttl, claim.renewed = ttl, queue_ttl, ctx.index
         claim.expires_at = now + claim.lifetime
         claim.save(force_insert=found is None)
     return {"token": claim.token or 0, "elapsed": now, "ahead": 0 if claim.token else ahead}

@@ -44,7 +44,7 @@ class Claim(ReplicatedModel):
     label: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
     # Microseconds from a renewal until the claim expires, while holding and while waiting respectively.
     ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
-    patience: models.BigIntegerField[int, int] = models.BigIntegerField()
+    queue_ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
     expires_at: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
     # The index of the entry that last renewed it.
     renewed: models.BigIntegerField[int, int] = models.BigIntegerField()
@@ -57,7 +57,7 @@ class Claim(ReplicatedModel):
     @property
     def lifetime(self) -> int:
         """Microseconds after which the claim expires unless it is renewed."""
-        return self.ttl if self.token else self.patience
+        return self.ttl if self.token else self.queue_ttl
 
 
 class NewestToken(ReplicatedModel):

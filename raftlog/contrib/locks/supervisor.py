@@ -57,7 +57,7 @@ class Supervisor:
     def __init__(self, command: list[str], grace: float, group: bool) -> None:
         self.grace = grace
         self.group = group
-        self.kill_at: float | None = None  # when SIGKILL is due; look() sets it once, as it sends SIGTERM
+        self.kill_at: float | None = None  # when SIGKILL is due; check() sets it once, as it sends SIGTERM
         self.child = subprocess.Popen(command, process_group=0 if group else None, preexec_fn=die_with_parent)
 
     def send(self, number: int) -> None:
@@ -73,7 +73,7 @@ class Supervisor:
             if number != signal.SIGINT or os.getpgid(self.child.pid) != os.getpgrp():
                 self.send(number)
 
-    def look(self, deadline: Deadline) -> float:
+    def check(self, deadline: Deadline) -> float:
         """Send the signals that are due and return the seconds until the next check."""
         at = now()
         if self.kill_at is None:
@@ -123,7 +123,7 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
         signal.signal(number, lambda received, _: supervisor.pass_on(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
     while supervisor.child.poll() is None:
-        timeout = supervisor.look(deadline)
+        timeout = supervisor.check(deadline)
         watched = [wake_read, pipe] if deadline.is_open else [wake_read]
         ready, _, _ = select.select(watched, [], [], max(timeout, 0.0))
         if wake_read in ready:

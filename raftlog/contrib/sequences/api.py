@@ -1,4 +1,4 @@
-"""Draws gapless numbers. Each number updates one row, in the caller's transaction or command."""
+"""Allocates gapless numbers. Each number updates one row, in the caller's transaction or command."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
         at: The date or datetime that selects the year, month or day. Defaults to now, in the current time zone.
 
     Raises:
-        TransactionManagementError: Called outside a transaction, or inside a command, which must use `draw()`.
+        TransactionManagementError: Called outside a transaction, or inside a command, which must use `allocate()`.
         TransactionConflict: Raised at commit if a concurrent transaction drew from the same sequence. Retry it.
         ValueError: An argument is invalid.
     """
@@ -40,7 +40,7 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
     using = database()
     if is_applying():
         raise TransactionManagementError(
-            f"next_number({name!r}) inside a command, which runs on every node: use sequences.draw(ctx, {name!r})"
+            f"next_number({name!r}) inside a command, which runs on every node: use sequences.allocate(ctx, {name!r})"
         )
     if not transaction.get_connection(using).in_atomic_block:
         shown = "" if using == "default" else repr(using)
@@ -51,7 +51,7 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
     return _advance(key, using)
 
 
-def draw(ctx: CommandContext, name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
+def allocate(ctx: CommandContext, name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
     """Return the next number inside a command. It never conflicts, and is used if and only if the command succeeds.
 
     Takes the command's context and the arguments of `next_number()`, except that `at` defaults to `ctx.now`, in UTC.

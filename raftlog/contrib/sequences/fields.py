@@ -1,4 +1,4 @@
-"""A model field that draws a number when its row is first saved."""
+"""A model field that allocates a number when its row is first saved."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ else:
     _BigIntegerField = models.BigIntegerField
 
 
-class _Drawn:
-    """A drawn number, registered as an on_commit() hook to detect a rollback, at which Django drops the hook."""
+class _Allocated:
+    """An allocated number, registered as an on_commit() hook to detect a rollback, at which Django drops the hook."""
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -40,8 +40,9 @@ class _Drawn:
 class SequenceNumberField(_BigIntegerField):
     """A field that numbers its rows 1, 2, 3, … without gaps: `number = SequenceNumberField("invoice")`.
 
-    The first save, which must be in a transaction, draws the number unless one is already set, for example by a fixture
-    or `draw()`. After a rollback or a conflict the next save draws again, because another row may have taken it.
+    The first save, which must be in a transaction, allocates the number unless one is already set, for example by a
+    fixture or `allocate()`. After a rollback or a conflict the next save allocates again, because another row may have
+    taken it.
 
     Args:
         sequence: The name of the sequence.
@@ -75,12 +76,12 @@ class SequenceNumberField(_BigIntegerField):
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
         value = getattr(model_instance, self.attname)
-        notes, name = vars(model_instance._state), f"raftlog_drawn_{self.attname}"
+        notes, name = vars(model_instance._state), f"raftlog_allocated_{self.attname}"
         is_void = name in notes and notes[name].number == value and notes[name].is_rolled_back()
         if not add or (value is not None and not is_void):
             return value
         at = getattr(model_instance, self.date_field) if self.date_field else None
         value = api.next_number(self.sequence, restart=self.restart, at=at)
-        notes[name] = _Drawn(value)
+        notes[name] = _Allocated(value)
         setattr(model_instance, self.attname, value)
         return value

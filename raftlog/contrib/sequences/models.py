@@ -8,7 +8,7 @@ from raftlog.models import ReplicatedModel
 
 
 class Sequence(ReplicatedModel):
-    """One counter. Only api.py changes it, in the transaction or the command that draws or resets a number."""
+    """One counter. Only api.py changes it, in the transaction or the command that allocates or resets a number."""
 
     # "invoice", or "invoice:2026" if it restarts every year.
     key: models.CharField[str, str] = models.CharField(max_length=150, primary_key=True)

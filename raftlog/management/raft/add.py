@@ -26,7 +26,7 @@ from raftlog.cluster.members import describe, tolerance
 from raftlog.conf import load_settings
 from raftlog.consensus.configuration import Server
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -43,7 +43,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    cluster = settled_cluster(options, output)
+    cluster = stable_cluster(options, output)
     before = target = cluster.configuration
     added = pairs(options["nodes"]) or {
         node_id: address for node_id, address in settings.members.items() if node_id not in before.servers

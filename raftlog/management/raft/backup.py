@@ -38,7 +38,7 @@ from typing import Any, Final
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.backup.make import back_up_to_file, back_up_to_storage, describe_here, verify_file, verify_storage
-from raftlog.backup.newest import LOOK_FOR_BACKUPS
+from raftlog.backup.newest import LIST_BACKUPS
 from raftlog.backup.store import open_storage_named, stores_of
 from raftlog.cluster.ask import ask, fetch_status
 from raftlog.conf import Settings, load_settings
@@ -98,7 +98,7 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
             storage = open_storage_named(options["storage"])
             header, name, deleted = back_up_to_storage(settings, storage, describe, on_progress, options["keep"])
             with suppress(RaftlogError, OSError):  # the node is not running, or has no BACKUP_STORAGE
-                ask(settings, LOOK_FOR_BACKUPS, timeout=1.0)
+                ask(settings, LIST_BACKUPS, timeout=1.0)
     output.line(f"{name}: {summary(header)}", style="green")
     for old in deleted:
         output.line(f"deleted {old}")

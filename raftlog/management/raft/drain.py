@@ -39,7 +39,7 @@ from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.markers import DRAINED, is_marked, unmark
 
 POLL_INTERVAL: Final = 0.1  # seconds
-PATIENCE: Final = 15.0  # seconds to wait for other hosts that are not up, because one may just be restarting
+RESTART_TIMEOUT: Final = 15.0  # seconds to wait for other hosts that are not up, because one may just be restarting
 ANSWER_TIMEOUT: Final = 5.0  # seconds for one answer of a node
 
 
@@ -65,7 +65,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line(f"{settings.node_id} is in service", style="green")
     else:
         if not options["force"] and not is_marked(settings.data_dir, DRAINED):
-            _wait_until(min(options["timeout"], PATIENCE), partial(_why_needed, settings), returncode=1)
+            _wait_until(min(options["timeout"], RESTART_TIMEOUT), partial(_why_needed, settings), returncode=1)
         (settings.data_dir / DRAINED).touch()
         RealFileSystem().sync_directory(str(settings.data_dir))
         wait_until(partial(_why_still_leading, settings, may_lead=options["force"]))

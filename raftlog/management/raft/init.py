@@ -41,7 +41,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
-from raftlog.snapshots.unreplicated import count_rows, describe_rows, look
+from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
 
 # Tables that `migrate` populates in any database.
 DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
@@ -83,7 +83,7 @@ def run(options: dict[str, Any], output: Output) -> None:
 def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list[str]:
     """Ask for confirmation and move any earlier log aside. Returns the tables that will be adopted."""
     alias = settings.database
-    found = look(alias)
+    found = inspect_database(alias)
     if not found.tables:
         raise BackupError(
             f"DATABASES[{alias!r}] has no tables, so there is nothing to adopt. For a new project, start the nodes "

@@ -13,7 +13,7 @@ from django.core.management.base import CommandParser
 
 from raftlog.cluster.members import describe, tolerance
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -23,7 +23,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = settled_cluster(options, output)
+    cluster = stable_cluster(options, output)
     node_id, before = options["node_id"], cluster.configuration
     cluster.member(node_id)  # rejects an unknown ID
     target = before.with_server(node_id, before.servers[node_id], voter=not options["learner"])

@@ -17,7 +17,7 @@ from django.core.management.base import CommandParser
 from raftlog.cluster.members import describe, tolerance
 from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -26,7 +26,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = settled_cluster(options, output)
+    cluster = stable_cluster(options, output)
     before = target = cluster.configuration
     node_ids = sorted(set(options["node_ids"]))
     for node_id in node_ids:

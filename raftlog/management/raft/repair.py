@@ -47,7 +47,7 @@ from raftlog.exceptions import DirectoryInUse, RaftlogError, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.verify import finding_as_data, verify_data_directory
-from raftlog.snapshots.unreplicated import look
+from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import LOCK
 from raftlog.storage.filesystem import RealFileSystem
@@ -216,7 +216,7 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
 def applied_index(alias: str) -> int:
     """Return the index of the last entry that the database has applied. That entry is committed."""
     try:
-        return look(alias).applied_index
+        return inspect_database(alias).applied_index
     except DatabaseError as error:
         text = f"Could not read the database's applied index: {error}. Repair it without --from-peers."
         raise CommandError(text) from error

@@ -21,7 +21,7 @@ from raftlog.cluster.members import describe, tolerance
 from raftlog.consensus.configuration import Server
 from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -32,7 +32,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = settled_cluster(options, output)
+    cluster = stable_cluster(options, output)
     old, new, address = options["node_id"], options["by"] or options["node_id"], options["address"]
     member, before = cluster.present_or_former_member(old), cluster.configuration
     server = Server(address, cluster.incarnation_at(address, new), member.priority)

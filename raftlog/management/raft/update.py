@@ -17,7 +17,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import parse_address
 from raftlog.management.output import Output
-from raftlog.management.raft.members import add_change_arguments, apply_configurations, settled_cluster
+from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -36,7 +36,7 @@ def run(options: dict[str, Any], output: Output) -> None:
             parse_address(changes["address"])
         except ValueError as error:
             raise CommandError(f"--address {changes['address']}: {error}. Use ws://host:port.") from error
-    cluster = settled_cluster(options, output)
+    cluster = stable_cluster(options, output)
     node_id = options["node_id"]
     member, before = cluster.member(node_id), cluster.configuration
     server = msgspec.structs.replace(before.servers[node_id], **changes)

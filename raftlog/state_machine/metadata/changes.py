@@ -73,7 +73,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(list[EntryChanges])
 
 
-class Gatherer:
+class ChangeCollector:
     """Collects what one entry changes, in order. It belongs to one TransactionEntry, and to its thread."""
 
     def __init__(self) -> None:

@@ -24,7 +24,7 @@ from raftlog.coordinator.messages import RowName
 from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES, BaseSchema, ForeignKey, TableSchema
 from raftlog.state_machine.transactions.versions import BaseVersions
-from raftlog.state_machine.transactions.write_set import DrawnFrom
+from raftlog.state_machine.transactions.write_set import KeyOrigin
 
 MAX_SUSPECTS: Final = 10_000
 MAX_NAMED: Final = 64  # rows that a conflict names. Where more were read, it names their table instead
@@ -126,14 +126,14 @@ def _changed_rows(versions: BaseVersions, base: int, name: str, keys: list[tuple
     return [(name, each) for each in sorted(ids_of(changed))]
 
 
-def check_keys_in_order(versions: BaseVersions, drawn: DrawnFrom, counter: Callable[[str], int]) -> None:
+def check_keys_in_order(versions: BaseVersions, origin: KeyOrigin, counter: Callable[[str], int]) -> None:
     """Raise Refused if the keys may be duplicates, or lower than one that the table has (rule: keys in order)."""
-    found = versions.table(drawn.table)
-    if found.schema_changed > drawn.base:  # that restarts the sequence, which may give the same keys to others
-        raise Refused(ApplyStatus.CONFLICT, f"table {drawn.table} was altered after key {drawn.lowest} was drawn")
-    is_only_source = drawn.term and found.key_term == drawn.term and found.other_keys <= drawn.base
-    if not is_only_source and drawn.lowest <= counter(drawn.table):
-        raise Refused(ApplyStatus.CONFLICT, f"table {drawn.table} has passed key {drawn.lowest} in the meantime")
+    found = versions.table(origin.table)
+    if found.schema_changed > origin.base:  # that restarts the sequence, which may give the same keys to others
+        raise Refused(ApplyStatus.CONFLICT, f"table {origin.table} was altered after key {origin.lowest} was allocated")
+    is_only_source = origin.term and found.key_term == origin.term and found.other_keys <= origin.base
+    if not is_only_source and origin.lowest <= counter(origin.table):
+        raise Refused(ApplyStatus.CONFLICT, f"table {origin.table} has passed key {origin.lowest} in the meantime")
 
 
 def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tuple[Any, ...]]]:

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from raftlog.exceptions import InvalidEntry
-from raftlog.state_machine.metadata.changes import Gatherer, Group
+from raftlog.state_machine.metadata.changes import ChangeCollector, Group
 from raftlog.state_machine.metadata.running_hash import encode_differences
 from raftlog.state_machine.transactions.altered import adopt
 from raftlog.state_machine.transactions.certify import (
@@ -102,7 +102,7 @@ class TransactionEntry(ABC):
         self.unlike_origin: list[str] = []
         # Whether the entry passed certify(), in which case any later refusal is caused by its rows.
         self.is_certified = False
-        self.changes = Gatherer()  # for the change feed
+        self.changes = ChangeCollector()  # for the change feed
         # Whether old rows must match what the transaction saw. In a schema entry they may differ until they are
         # compared with the origin's, and certify() has already checked that nothing has changed since its base.
         self.compares_old = not self.is_schema
@@ -148,8 +148,8 @@ class TransactionEntry(ABC):
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
             raise InvalidEntry(f"entry {self.index} claims to be based on entry {base}. Report this as a bug")
-        for drawn in write_set.drawn:
-            check_keys_in_order(self.versions, drawn, self.counter)
+        for allocated in write_set.allocated:
+            check_keys_in_order(self.versions, allocated, self.counter)
         recent = self.versions.positions()
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
@@ -323,7 +323,7 @@ class TransactionEntry(ABC):
         """Update the versions of the rows that the entry has written or locked."""
         for name in self.set_back:  # this restarts the leader's sequence
             self.versions.set_table(name, self.versions.table(name)._replace(schema_changed=self.index))
-        terms = {drawn.table: drawn.term for drawn in self.write_set.drawn}
+        terms = {allocated.table: allocated.term for allocated in self.write_set.allocated}
         for name in sorted(self.raised):
             found, term = self.versions.table(name), terms.get(name, 0)
             if found.key_term != term:

@@ -273,7 +273,7 @@ class Altered(msgspec.Struct, array_like=True, frozen=True):
     is_unchanged: bool = False
 
 
-class DrawnFrom(msgspec.Struct, array_like=True, frozen=True):
+class KeyOrigin(msgspec.Struct, array_like=True, frozen=True):
     """SQLite: new rows have keys from `lowest` upwards, from the sequence of the leader in `term` (0: not only).
 
     The request for them reported the table's counter as of entry `base`.
@@ -329,7 +329,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     # written, so only one of two transactions that lock the same row is applied.
     locked_tables: list[str] = []
     locked_rows: list[list[Any]] = []
-    drawn: list[DrawnFrom] = []
+    allocated: list[KeyOrigin] = []
     # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
     origin: Origin | None = None

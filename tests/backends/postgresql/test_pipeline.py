@@ -147,7 +147,7 @@ def test_results_and_rows_do_not_depend_on_the_mode():
 
 
 def test_a_batch_that_is_the_victim_of_a_deadlock_is_applied_again(monkeypatch, caplog):
-    monkeypatch.setattr(unblocker, "PATIENCE", 60)
+    monkeypatch.setattr(unblocker, "BLOCKING_TIMEOUT", 60)
     with started(options="-c deadlock_timeout=100ms") as node:
         node.apply(order(1), order(2))
         other = node.other

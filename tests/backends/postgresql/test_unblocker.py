@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from raftlog.backends.postgresql import unblocker as unblocking
-from raftlog.backends.postgresql.unblocker import PATIENCE, Unblocker
+from raftlog.backends.postgresql.unblocker import BLOCKING_TIMEOUT, Unblocker
 from tests.backends import postgresql
 from tests.waiting import wait_until
 
@@ -49,7 +49,7 @@ def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_l
         for _ in range(2):
             unblocker.begun()
             for _ in range(4):  # the first time, it only notices the transaction
-                now[0] += PATIENCE * 0.6
+                now[0] += BLOCKING_TIMEOUT * 0.6
                 yield False
         yield True
 
@@ -77,7 +77,12 @@ def test_a_reader_that_is_not_raftlogs_gets_the_delay_of_a_standby(sql, waited, 
         reader.execute(f"BEGIN; {sql}")
         migration = threading.Thread(target=applying.execute, args=("ALTER TABLE item ADD b int",))
         migration.start()
-        arguments = {"overdue": [pid], "waited": json.dumps({pid: waited}), "spares_readers": True, "pid": applying_pid}
+        arguments = {
+            "overdue": [pid],
+            "waited": json.dumps({pid: waited}),
+            "exempts_readers": True,
+            "pid": applying_pid,
+        }
         [blocker] = wait_until(lambda: watcher.execute(unblocking._UNBLOCK, arguments).fetchall())
         assert (blocker[0], not blocker[-1]) == (pid, is_spared)
         with suppress(psycopg.OperationalError):

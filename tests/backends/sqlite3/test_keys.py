@@ -11,7 +11,7 @@ from django.db import transaction
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.retry import retry_on_conflict
-from raftlog.coordinator.messages import DrawnKeys
+from raftlog.coordinator.messages import AllocatedKeys
 from tests.backends.sqlite3.test_fast_insert import Leaf, Sort
 from tests.backends.test_transaction import Thing, cluster, things
 
@@ -68,15 +68,15 @@ def test_optimistic_transactions_insert_side_by_side(cluster):
 @pytest.mark.parametrize("is_applied", [False, True], ids=["behind", "caught up"])
 def test_a_drawn_key_that_the_counter_has_passed_is_a_conflict(cluster, monkeypatch, ignores, is_applied):
     one, two, _ = cluster.hosts
-    draw_keys = one.draw_keys
+    allocate_keys = one.allocate_keys
 
     def overtaken(draw):
         things(two).create(name="same key" if ignores else "higher key", pk=None if ignores else 100)
         if is_applied:
             one.catch_up()
-        return draw_keys(draw)
+        return allocate_keys(draw)
 
-    monkeypatch.setattr(one, "draw_keys", overtaken)
+    monkeypatch.setattr(one, "allocate_keys", overtaken)
     with pytest.raises(TransactionConflict, match="has passed key 1"), Effects(), transaction.atomic(one.name):
         things(one).bulk_create([Thing(name="late")], ignore_conflicts=ignores)
     assert len(rows(cluster)) == 1
@@ -119,8 +119,8 @@ def test_a_transaction_with_both_kinds_of_keys_depends_on_the_whole_table(cluste
 
 def test_a_counter_that_is_set_back_restarts_the_leaders_sequence(cluster):
     host, epochs = cluster.hosts[0], []
-    draw_keys = host.draw_keys
-    host.draw_keys = lambda draw: epochs.append((draw.epoch, draw.counter)) or draw_keys(draw)
+    allocate_keys = host.allocate_keys
+    host.allocate_keys = lambda draw: epochs.append((draw.epoch, draw.counter)) or allocate_keys(draw)
     drawn(host, "a")
     drawn(host, "b")
     host.script("DELETE FROM thing; DELETE FROM sqlite_sequence WHERE name = 'thing'")
@@ -136,15 +136,15 @@ def test_a_key_from_before_a_migration_does_not_take_the_place_of_one_from_the_r
 
     def answer_from_before_the_migration(draw):
         one.catch_up()
-        return DrawnKeys(2, cluster.term)
+        return AllocatedKeys(2, cluster.term)
 
     def answer_while_the_other_commits(draw):
         with suppress(TransactionConflict):
             drawn(one, "before the migration")
         two.catch_up()
-        return DrawnKeys(2, cluster.term)
+        return AllocatedKeys(2, cluster.term)
 
-    one.draw_keys, two.draw_keys = answer_from_before_the_migration, answer_while_the_other_commits
+    one.allocate_keys, two.allocate_keys = answer_from_before_the_migration, answer_while_the_other_commits
     assert drawn(two, "after the migration") == 2
     assert rows(cluster) == {1: "first", 2: "after the migration"}
 

@@ -55,7 +55,7 @@ def test_an_idle_transaction_lets_others_on_its_host_commit_and_goes_on_without_
             wait_until(lambda: local.state is State.PAUSED and not one.holds_locks)
             elsewhere(two, f"INSERT INTO worded VALUES ('other {number}', 0)")
             one.catch_up()
-        assert not local.cluster.is_settled
+        assert not local.cluster.is_requested
     assert one.run("SELECT count(*) FROM worded") == [(6,)]
     cluster.assert_equal()
 
@@ -76,7 +76,7 @@ def test_a_transaction_that_cannot_be_paused_is_aborted_and_frees_its_host(clust
     local = host.connection.local_transaction
     with Effects(), pytest.raises(TransactionConflict, match="ZeroDivision"), transaction.atomic(host.name):  # noqa: PT012
         host.run("INSERT INTO worded VALUES ('a', 1)")
-        monkeypatch.setattr(local.read_set, "settle", lambda: 1 / 0)
+        monkeypatch.setattr(local.read_set, "resolve", lambda: 1 / 0)
         local.pausing._limit._used_at = -inf
         local.pausing._limit.check()
         assert not host.holds_locks
@@ -105,7 +105,7 @@ def test_a_function_that_would_report_on_the_redo_makes_the_transaction_run_agai
     def work():
         with transaction.atomic(host.name):
             host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2)")
-            if not host.connection.local_transaction.cluster.is_settled:
+            if not host.connection.local_transaction.cluster.is_requested:
                 be_paused(host)
             results.append(host.run(f"SELECT {function}"))
 
@@ -125,7 +125,7 @@ def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_save
         one.catch_up()
         if goes_on:
             assert things(one).count() == 2
-            assert one.connection.local_transaction.cluster.is_settled is is_slow  # or it would be paused again
+            assert one.connection.local_transaction.cluster.is_requested is is_slow  # or it would be paused again
             one.connection.savepoint_rollback(savepoint)
     cluster.assert_equal()
     assert things(two).count() == 2 - goes_on
@@ -170,8 +170,8 @@ def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
 
 def test_a_small_transaction_does_not_hold_its_hosts_write_lock_while_it_draws_keys(cluster):
     host, held = cluster.hosts[0], []
-    draw_keys = host.draw_keys
-    host.draw_keys = lambda draw: held.append(host.holds_locks) or draw_keys(draw)
+    allocate_keys = host.allocate_keys
+    host.allocate_keys = lambda draw: held.append(host.holds_locks) or allocate_keys(draw)
     with Effects(), transaction.atomic(host.name):
         for _ in range(3):
             with transaction.atomic(host.name):
@@ -185,7 +185,7 @@ def test_a_transaction_of_many_short_statements_takes_the_clusters_write_lock(cl
     host = cluster.hosts[0]
     with Effects(), transaction.atomic(host.name):
         gives_up_at = clock.monotonic() + 60
-        while not host.connection.local_transaction.cluster.is_settled:
+        while not host.connection.local_transaction.cluster.is_requested:
             assert clock.monotonic() < gives_up_at
             host.run("INSERT INTO plain VALUES (1, 1)")
     cluster.assert_equal()

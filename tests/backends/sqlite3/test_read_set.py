@@ -209,7 +209,7 @@ def test_what_django_asks_most_is_certified_by_value(auth):
     for table, query in queries.items():
         with transaction.atomic(using=alias):
             query()
-            read_set = connection.local_transaction.read_set.settle()
+            read_set = connection.local_transaction.read_set.resolve()
             assert table not in read_set.tables
             assert MANY_VALUES in {key for name, key in read_set.rows if name == table}
 

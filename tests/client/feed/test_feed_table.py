@@ -127,7 +127,7 @@ def test_a_reader_waits_for_the_feed_of_a_database_that_was_just_installed(node,
     article = Article.objects.create(title="ale")
     assert next(raftlog.changes(saved, timeout=5)).rows[0].pk == article.pk
     assert not lacking
-    monkeypatch.setattr(reading, "PATIENCE", 0.03)
+    monkeypatch.setattr(reading, "FEED_TIMEOUT", 0.03)
     lacking += [True] * 1000
     with pytest.raises(raftlog.exceptions.ChangeFeedOff):
         next(raftlog.changes(saved, timeout=5))

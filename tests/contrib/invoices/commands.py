@@ -7,4 +7,4 @@ from tests.contrib.invoices.models import Invoice
 
 @command
 def issue(ctx, *, token: str) -> int:
-    return Invoice.objects.create(token=token, number=sequences.draw(ctx, "invoice")).number
+    return Invoice.objects.create(token=token, number=sequences.allocate(ctx, "invoice")).number

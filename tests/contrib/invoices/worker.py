@@ -11,7 +11,7 @@ import django
 
 from raftlog.runtime import clock
 
-PATIENCE = 60  # seconds
+WAIT_TIMEOUT = 60  # seconds
 
 
 def work(name, count):
@@ -31,7 +31,7 @@ def work(name, count):
         return issue.with_options(timeout=5).propose(token=token)
 
     acknowledged, unsure, tries = {}, 0, 0
-    deadline = clock.monotonic() + PATIENCE
+    deadline = clock.monotonic() + WAIT_TIMEOUT
     while len(acknowledged) < count and clock.monotonic() < deadline:
         tries += 1
         token = f"{name}-{tries}"

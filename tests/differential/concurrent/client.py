@@ -17,7 +17,7 @@ from django.db import DatabaseError, close_old_connections, connections, transac
 
 from tests.differential.steps import Step
 
-PATIENCE: Final = 60.0  # seconds that a client waits for a lock; no program holds one for that long
+WAIT_TIMEOUT: Final = 60.0  # seconds that a client waits for a lock; no program holds one for that long
 IMPATIENCE: Final = 0.05  # the same in an "impatient" step, which only runs while another client has the lock
 LOCKED: Final = "OperationalError: database is locked"
 
@@ -154,7 +154,7 @@ class Client:
     def _connect(self, conn_max_age: int | None = None, **options: Any) -> None:
         """Make the next statement open a new connection, with these OPTIONS."""
         self.connection.close()
-        self.connection.settings_dict.update(CONN_MAX_AGE=conn_max_age, OPTIONS={"timeout": PATIENCE, **options})
+        self.connection.settings_dict.update(CONN_MAX_AGE=conn_max_age, OPTIONS={"timeout": WAIT_TIMEOUT, **options})
 
     def _sql(self, sql: str, *parameters: Any) -> Any:
         """The rows of a statement, or else their number and, if it inserted any, the last key."""

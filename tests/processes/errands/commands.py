@@ -37,4 +37,4 @@ def run_sql(ctx, *, sql: str) -> list | None:
 
 @command
 def number(ctx) -> int:
-    return sequences.draw(ctx, "invoice")
+    return sequences.allocate(ctx, "invoice")

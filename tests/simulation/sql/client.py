@@ -155,7 +155,7 @@ class SqlClient:
         elif kind < profile.schema_share + 0.2:
             program.alone(rng.choice(steps.ALONE))
         else:
-            used = self.workload.keys.draw(self.keys_rng)
+            used = self.workload.keys.allocate(self.keys_rng)
             program.together(steps.some_steps(rng, 6), immediate=immediate, used=used)
         if "no such table" in self.attempt.error:
             self.plain = "simple" if self.plain == "plain" else "plain"
@@ -164,7 +164,7 @@ class SqlClient:
 
     def _run_command(self) -> None:
         name, arguments = self._draw_command()
-        used = self.workload.keys.draw(self.keys_rng, name, arguments)
+        used = self.workload.keys.allocate(self.keys_rng, name, arguments)
         if used is None:
             attempt = self.attempt = Attempt(self.label, command=name, arguments=arguments)
             body = codec.encode_command(name, 1, arguments)

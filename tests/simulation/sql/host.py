@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from django.db import connections
 
-from raftlog.backends.sqlite3 import kept
+from raftlog.backends.sqlite3 import idle_pool
 from raftlog.client.node_log import use_log
 from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.log import HostLog
@@ -63,7 +63,7 @@ class Host:
         """Kill every process that uses the database through Django, except the node."""
         for client in self.clients:
             client.die()
-        kept.close_all()  # an ended process keeps no connections
+        idle_pool.close_all()  # an ended process keeps no connections
         self.write_lock.reset()
 
     def node_ended(self) -> None:
@@ -103,7 +103,7 @@ def declare(alias: str, name: str, timeout: float = 0.0) -> None:
 
 def forget(alias: str) -> None:
     connections[alias].close()
-    kept.close_all()
+    idle_pool.close_all()
     del connections[alias]
     del connections.databases[alias]
     del write_locks[alias]

@@ -38,7 +38,7 @@ class Keys:
     commands: list[Used] = field(default_factory=list)
     transactions: list[Used] = field(default_factory=list)
 
-    def draw(self, rng: random.Random, command: str = "", arguments: dict[str, Any] | None = None) -> Used | None:
+    def allocate(self, rng: random.Random, command: str = "", arguments: dict[str, Any] | None = None) -> Used | None:
         """A new key for this work, an old key with its earlier work, or None."""
         if not self.share or rng.random() >= self.share:
             return None
@@ -50,5 +50,5 @@ class Keys:
         return made
 
 
-def draw_keys(rng: random.Random) -> Keys:
+def allocate_keys(rng: random.Random) -> Keys:
     return Keys(rng.choice((0.0, 0.0, 0.15, 0.4)))

@@ -17,7 +17,7 @@ class HostLog(NodeLog):
     _write_locks: Any = property(lambda self: current().write_locks)
 
     def __init__(self) -> None:
-        self._drawing: Any = nullcontext()
+        self._allocating: Any = nullcontext()
 
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         if Process.running is None:

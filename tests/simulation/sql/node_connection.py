@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.client.session import NO_ANSWER
 from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, Draw, DrawnKeys, WriteLockClaim
+from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.consensus_state import ConsensusState
@@ -91,9 +91,11 @@ class NodeConnection:
 
         self._submit(_Call(send, self._node.local_now() + timeout, done, partial(done, 0, "the node is down")))
 
-    def draw_keys(self, draw: Draw, timeout: float) -> DrawnKeys | None:
+    def allocate_keys(self, draw: KeyRequest, timeout: float) -> AllocatedKeys | None:
         self._client.drawing()
-        keys: DrawnKeys | None = self._ask(lambda state, *rest: state.draw_keys(draw, *rest), timeout, waits=True)
+        keys: AllocatedKeys | None = self._ask(
+            lambda state, *rest: state.allocate_keys(draw, *rest), timeout, waits=True
+        )
         return keys
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:

@@ -43,7 +43,7 @@ from tests.simulation.sql.attempt import Attempt, Ending
 from tests.simulation.sql.client import SqlClient
 from tests.simulation.sql.holders import Holders
 from tests.simulation.sql.host import Host
-from tests.simulation.sql.keys import draw_keys
+from tests.simulation.sql.keys import allocate_keys
 from tests.simulation.sql.machine import SqlMachine, difference, in_words
 from tests.simulation.sql.process import in_virtual_time
 from tests.simulation.sql.serial import check_serial
@@ -97,7 +97,7 @@ class SqlWorkload:
         self.simulation = simulation
         self.history = History()
         self.profile = draw_sql_profile(simulation.rng("sql"))
-        self.keys = draw_keys(simulation.rng("idempotency keys"))
+        self.keys = allocate_keys(simulation.rng("idempotency keys"))
         self.attempts: list[Attempt] = []
         # The key of a payload -> its attempt
         self.proposed: dict[bytes, Attempt] = {}

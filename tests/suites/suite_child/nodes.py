@@ -24,7 +24,7 @@ from suite_child.contents import different
 from suite_child.environment import FOLDER, NODES, RAFTLOG, VENDOR, look_at, node_database, node_folder
 from suite_child.postgresql import drop_databases, make_databases
 
-PATIENCE = 120.0  # seconds for the slowest node to apply what the fastest has
+WAIT_TIMEOUT = 120.0  # seconds for the slowest node to apply what the fastest has
 
 
 class CountingLog(NodeLog):
@@ -78,7 +78,7 @@ class Copies:
         if not self._files:
             self._files = [look_at(node_database(name)) for name in NODES]
         self.unequal += [f"{moment}: {words}" for words in self.failures()]
-        deadline = clock.monotonic() + PATIENCE
+        deadline = clock.monotonic() + WAIT_TIMEOUT
         while clock.monotonic() < deadline and not self.failures():
             before = [file.applied_index() for file in self._files]
             if len(set(before)) > 1:
@@ -164,7 +164,7 @@ class ProcessCopies(Copies):
             options={key: RAFTLOG[key] for key in ("CLUSTER", "SECRET_KEYS", "PROPOSAL_TIMEOUT", "ELECTION_TIMEOUT")},
         )
         self._cluster.start()
-        self._cluster.wait_for_leader(timeout=PATIENCE)
+        self._cluster.wait_for_leader(timeout=WAIT_TIMEOUT)
         return local_proposer()
 
     def stop(self) -> None:

@@ -18,7 +18,7 @@ class Migration(migrations.Migration):
                 ("owner", models.CharField(max_length=100, unique=True)),
                 ("label", models.CharField(max_length=200)),
                 ("ttl", models.BigIntegerField()),
-                ("patience", models.BigIntegerField()),
+                ("queue_ttl", models.BigIntegerField()),
                 ("expires_at", models.BigIntegerField(db_index=True)),
                 ("renewed", models.BigIntegerField()),
                 ("since", models.DateTimeField()),

@@ -10,7 +10,7 @@ from typing import Final
 
 from raftlog.testing.cluster.cluster import Cluster
 from raftlog.testing.cluster.databases import redirected, temporary_directory
-from tests.differential.concurrent.client import PATIENCE
+from tests.differential.concurrent.client import WAIT_TIMEOUT
 from tests.differential.concurrent.play import Record
 from tests.differential.concurrent.run import Choices
 from tests.differential.concurrent.sqlite import schema
@@ -54,6 +54,6 @@ def opened() -> Iterator[Sqlite]:
         with redirected("default", template):
             schema.create()
             schema.reset()
-        with Cluster(3, timeout=PATIENCE, election_timeout=ELECTION_TIMEOUT) as cluster:
+        with Cluster(3, timeout=WAIT_TIMEOUT, election_timeout=ELECTION_TIMEOUT) as cluster:
             schema.create()
             yield Sqlite(cluster, template)

@@ -8,7 +8,7 @@ import pytest
 from django.db import ProgrammingError, connections, transaction
 from django.db.backends.signals import connection_created
 
-from raftlog.backends.sqlite3 import kept
+from raftlog.backends.sqlite3 import idle_pool
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, contents
 from tests.backends.sqlite3.test_file import replace
@@ -27,7 +27,7 @@ def hosts(tmp_path, django_db_blocker):
         yield cluster.hosts
         cluster.assert_equal()  # so every write of every test was captured
         cluster.close()
-        kept.close_all()
+        idle_pool.close_all()
 
 
 @pytest.fixture
@@ -178,7 +178,7 @@ def test_a_transaction_without_atomic_ends_with_its_connection(host):
 
 
 def test_the_oldest_are_closed_when_there_are_too_many(host, monkeypatch):
-    monkeypatch.setattr(kept, "MAX_KEPT", 1)
+    monkeypatch.setattr(idle_pool, "MAX_KEPT", 1)
     first, second = (connections.create_connection(host.name) for _ in range(2))
     for connection in (first, second):
         connection.ensure_connection()
@@ -203,7 +203,7 @@ def test_a_forked_child_opens_connections_of_its_own(host):
     host.connection.close()
     child = os.fork()
     if child == 0:
-        os._exit(0 if kept.take(host.connection._opened_with) is None else 1)
+        os._exit(0 if idle_pool.take(host.connection._opened_with) is None else 1)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     assert reopened(host)
     assert contents(host.raw)["worded"]
@@ -214,6 +214,6 @@ def test_a_connection_outlives_the_log_of_a_test_cluster(host):
     raw, local = host.connection.connection, host.connection.local_transaction
     host.connection.close()
     local.log = None
-    kept.close_all()
+    idle_pool.close_all()
     with pytest.raises(sqlite3.ProgrammingError, match="closed"):
         sqlite3.Connection.execute(raw, "SELECT 1")
