@@ -19,15 +19,16 @@ RAFTLOG = {{"DATA_DIR": {data_dir!r}}}
 
 
 def run_alone(
-    folder: Path, program: str, *, apps: Sequence[str], settings: str = ""
+    directory: Path, program: str, *, apps: Sequence[str], settings: str = ""
 ) -> subprocess.CompletedProcess[str]:
-    """Run `program` in the project in `folder`, which stays for the next run. `settings` is added to its settings."""
-    own = SETTINGS.format(apps=list(apps), database=str(folder / "db.sqlite3"), data_dir=str(folder / "raft"))
-    (folder / "lone_settings.py").write_text(own + settings)
+    """Run `program` in the project in `directory`, which stays for the next run. `settings` is added to its
+    settings."""
+    own = SETTINGS.format(apps=list(apps), database=str(directory / "db.sqlite3"), data_dir=str(directory / "raft"))
+    (directory / "lone_settings.py").write_text(own + settings)
     environment = os.environ | {
         "DJANGO_SETTINGS_MODULE": "lone_settings",
-        "PYTHONPATH": os.pathsep.join([os.getcwd(), str(folder), str(STARTUP)]),
-        "DATABASE": str(folder / "db.sqlite3"),
+        "PYTHONPATH": os.pathsep.join([os.getcwd(), str(directory), str(STARTUP)]),
+        "DATABASE": str(directory / "db.sqlite3"),
     }
     # Since 3.12 Python warns of forks in a process that has threads.
     run = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]

@@ -141,7 +141,7 @@ def test_secret_keys_do_not_show_in_a_repr():
     assert "0123456789abcdef" not in repr(conf.load_settings({"SECRET_KEYS": ["0123456789abcdef"]}))
 
 
-def test_a_socket_path_that_is_too_long_moves_to_a_private_folder(tmp_path, monkeypatch):
+def test_a_socket_path_that_is_too_long_moves_to_a_private_directory(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     short = conf.load_settings({"DATA_DIR": "/srv/raft"})
     assert short.socket_path == Path("/srv/raft/node.sock")
@@ -151,7 +151,7 @@ def test_a_socket_path_that_is_too_long_moves_to_a_private_folder(tmp_path, monk
     assert long.socket_path == conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100}).socket_path  # for clients
 
 
-def test_a_socket_folder_that_others_may_write_is_refused(tmp_path, monkeypatch):
+def test_a_socket_directory_that_others_may_write_is_refused(tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     settings = conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100})
     settings.socket_path.parent.chmod(0o777)

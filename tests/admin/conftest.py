@@ -5,7 +5,7 @@ import pytest
 
 @pytest.fixture
 def with_admin(settings, tmp_path):
-    """Settings with Django's admin, its templates, and an empty folder for the node."""
+    """Settings with Django's admin, its templates, and an empty directory for the node."""
     settings.INSTALLED_APPS = [
         *settings.INSTALLED_APPS,
         "django.contrib.sessions",

@@ -166,7 +166,7 @@ def test_the_socket_is_found_under_a_path_prefix(live, settings, monkeypatch, fo
     assert served == ["live", "site"]
 
 
-def test_the_session_is_read_anew(live, settings):
+def test_the_session_is_read_again(live, settings):
     settings.SESSION_ENGINE = "django.contrib.sessions.backends.cache"
     settings.CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
     settings.AUTHENTICATION_BACKENDS = [f"{__name__}.Backend"]

@@ -80,7 +80,7 @@ def test_sessions_passwords_and_tokens_are_hidden_from_the_page_and_from_its_sea
         assert not form.matches(entry)
 
 
-def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where_to_go_on(
+def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where_to_continue(
     with_admin, settings, monkeypatch
 ):
     from raftlog.admin import log

@@ -121,11 +121,11 @@ def test_viewers_share_the_answers_of_the_nodes_until_the_leader_changes(with_ad
     from raftlog.admin import elections
 
     asked = []
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     def ask(settings, name, arguments, *, target, timeout):
         asked.append(target)
-        go_on.wait(30)
+        proceed.wait(30)
         return [{"at": 1.0, "term": 2, "kind": "leader", "leader_id": "a", "text": "a leads"}]
 
     monkeypatch.setattr(elections, "ask", ask)
@@ -140,7 +140,7 @@ def test_viewers_share_the_answers_of_the_nodes_until_the_leader_changes(with_ad
     ]
     for viewer in viewers:
         viewer.start()
-    go_on.set()
+    proceed.set()
     for viewer in viewers:
         viewer.join(30)
     assert answers == ["a"] * 5
@@ -233,7 +233,7 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
     cluster = SimpleNamespace(
         configuration=configuration,
         member=lambda node_id: MemberStatus(voter=True),
-        incarnation_at=lambda address, node_id: "folder-d",
+        incarnation_at=lambda address, node_id: "directory-d",
         refuse_impossible=lambda target: None,
     )
     monkeypatch.setattr(members, "Cluster", lambda settings, leader_timeout: cluster)

@@ -24,7 +24,7 @@ def rows(section):
     return dict(re.findall(r"^\| `([\w.]+)` \| (.*) \|$", table.split("| --- |")[1], re.M))
 
 
-def test_each_logger_stands_in_the_table_and_no_other():
+def test_each_logger_is_in_the_table_and_no_other():
     names = {
         node.args[0].value
         for path in SOURCES
@@ -35,11 +35,11 @@ def test_each_logger_stands_in_the_table_and_no_other():
     assert all(name.startswith("raftlog.") for name in names)
 
 
-def test_each_field_stands_in_the_table_and_no_other():
+def test_each_field_is_in_the_table_and_no_other():
     assert set(rows("Fields")) == FIELDS
 
 
-def test_each_event_stands_in_the_table_and_no_other():
+def test_each_event_is_in_the_table_and_no_other():
     used = {name_of(event) for event in Event.__subclasses__()}
     for path in SOURCES:
         for node in calls(path):

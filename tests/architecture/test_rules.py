@@ -15,10 +15,10 @@ def rules():
 
 @cache
 def cited():
-    """Name -> a file that cites it. A comment may go on in the next line."""
+    """Name -> a file that cites it. A comment may continue in the next line."""
     found = {}
-    for folder in ("raftlog", "tests"):
-        for path in (ROOT / folder).rglob("*.py"):
+    for directory in ("raftlog", "tests"):
+        for path in (ROOT / directory).rglob("*.py"):
             text = re.sub(r"\n\s*(?:# )?", " ", path.read_text())
             for names in CITED.findall(text):
                 found |= dict.fromkeys(names.split(", "), path.relative_to(ROOT))
@@ -35,5 +35,5 @@ def test_each_rule_is_cited_where_it_is_kept():
 
 def test_no_rule_is_cited_by_a_number():
     numbered = re.compile(r"\b[Rr]ules? \d")
-    files = [path for folder in ("raftlog", "tests", "docs") for path in (ROOT / folder).rglob("*.[pm][yd]")]
+    files = [path for directory in ("raftlog", "tests", "docs") for path in (ROOT / directory).rglob("*.[pm][yd]")]
     assert [str(path) for path in files if numbered.search(path.read_text())] == []

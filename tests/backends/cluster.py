@@ -87,11 +87,13 @@ class Host:
 class Cluster:
     """The shared log and its hosts. assert_equal() lets all hosts catch up, and compares them."""
 
-    def __init__(self, folder, count: int, **options) -> None:
+    def __init__(self, directory, count: int, **options) -> None:
         self.entries: list[bytes] = []  # the log: a host appends to it when it commits
         self.sequences: dict[str, int] = {}  # the last key that was drawn for each table in `term`
         self.term = 1
-        self.hosts = [Host(self, f"host{number}", folder / f"{number}.sqlite3", **options) for number in range(count)]
+        self.hosts = [
+            Host(self, f"host{number}", directory / f"{number}.sqlite3", **options) for number in range(count)
+        ]
 
     def elect(self) -> None:
         self.sequences, self.term = {}, self.term + 1

@@ -52,7 +52,7 @@ class Replica:
 def contents(raw: sqlite3.Connection) -> dict[str, list]:
     """Every table (raftlog's and SQLite's too) and the schema itself, comparable between databases.
 
-    Modules may store the same content in different ways, so derived tables are asked for it.
+    Modules may store the same content in different ways, so virtual tables are asked for it.
     """
     cursor = raw.cursor(sqlite3.Cursor)
     found = {"": cursor.execute("SELECT type, name, sql FROM main.sqlite_master ORDER BY 1, 2").fetchall()}

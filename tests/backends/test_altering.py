@@ -143,7 +143,7 @@ SETTINGS = [
 
 
 @pytest.mark.parametrize("cluster", ["postgresql"], indirect=True)
-def test_the_settings_of_the_session_travel(cluster):
+def test_the_settings_of_the_session_are_replicated(cluster):
     one, other = cluster.hosts
     one.run("CREATE SCHEMA other")
     for before, statement in SETTINGS:

@@ -48,7 +48,7 @@ class Session:
         server = self.host.replica.connection
         wait_until(lambda: server.execute("SELECT pg_blocking_pids(%s)", [pid]).fetchone()[0], "the statement waits")
 
-    def _goes_on(self):
+    def _continues(self):
         if self._waiting is not None:
             self._waiting.join()
         return not self.is_lost
@@ -65,7 +65,7 @@ class Session:
             return self.read(number)
 
     def write(self, number, value):
-        if self._goes_on():
+        if self._continues():
             assert self.host.run(UPDATE, value, number) == 1
 
     def select(self, where):
@@ -76,7 +76,7 @@ class Session:
 
     def commits(self):
         """Commit. Returns whether it succeeded."""
-        if not self._goes_on():
+        if not self._continues():
             self.abort()
             return False
         try:

@@ -37,13 +37,13 @@ def gone(what):
 @pytest.fixture
 def write(tmp_path, monkeypatch, django_db_blocker):
     """A function that writes migrations of an app. The replicated database has applied those in `applied`."""
-    folder = tmp_path / "bazaar" / "migrations"
-    folder.mkdir(parents=True)
+    directory = tmp_path / "bazaar" / "migrations"
+    directory.mkdir(parents=True)
     monkeypatch.syspath_prepend(tmp_path)
 
     def write_one(name, operations, after=""):
         dependencies = f"[('bazaar', '{after}')]" if after else "[]"
-        (folder / f"{name}.py").write_text(
+        (directory / f"{name}.py").write_text(
             "from django.db import migrations, models\n\n\nclass Migration(migrations.Migration):\n"
             f"    dependencies = {dependencies}\n    operations = [{textwrap.dedent(operations)}]\n"
         )
@@ -55,7 +55,7 @@ def write(tmp_path, monkeypatch, django_db_blocker):
             host.run(f"INSERT INTO django_migrations (app, name) VALUES ('bazaar', '{name}')")
 
     (tmp_path / "bazaar/__init__.py").touch()
-    (folder / "__init__.py").touch()
+    (directory / "__init__.py").touch()
     with (
         django_db_blocker.unblock(),
         closing(Cluster(tmp_path, 1)) as cluster,

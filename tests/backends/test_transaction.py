@@ -41,7 +41,7 @@ def things(host):
     return Thing.objects.using(host.name)
 
 
-def test_automatic_keys_follow_each_other_even_on_hosts_that_are_behind(cluster):
+def test_auto_increment_keys_follow_each_other_even_on_hosts_that_are_behind(cluster):
     for number in range(40):
         host = cluster.hosts[number % 3]
         assert things(host).create(name=f"t{number}").pk == number + 1

@@ -229,7 +229,7 @@ def serves(rows):
 
 
 def kept_a_copy():
-    """A file that was set aside has every row, and none that looks complete is unreadable."""
+    """A file that was moved aside has every row, and none that looks complete is unreadable."""
     copies = []
     for path in HOST.glob("db.before-*[0-9]" if IS_SQLITE else "*.dump"):
         if IS_SQLITE:

@@ -118,7 +118,7 @@ def test_an_interrupted_adoption_can_be_repeated(databases, settings, monkeypatc
         connection.close()
 
 
-def test_a_folder_or_a_database_of_a_cluster_is_refused(databases, settings, tmp_path):
+def test_a_directory_or_a_database_of_a_cluster_is_refused(databases, settings, tmp_path):
     _, ours = databases
     storage = open_storage(settings.data_dir, node_id="a", cluster="shop", new_incarnation="a" * 32)
     storage.log.append(EntryBatch(1, [Run(count=1, term=1, log_time=1)], [b"\0"]))
@@ -142,7 +142,8 @@ def test_a_missing_sqlite_file_has_no_tables_and_is_not_made(tmp_path, settings,
 
 
 def test_a_node_does_not_begin_on_a_database_that_no_log_holds(databases, settings):
-    """Rule: unreplicated rows. Nothing is written: neither folder, nor raftlog's tables, nor SQLite's journal mode."""
+    """Rule: unreplicated rows. Nothing is written: neither directory, nor raftlog's tables, nor SQLite's journal
+    mode."""
     stock, ours = databases
     with default_database(ours):
         for _ in range(2):
@@ -170,7 +171,7 @@ def test_a_node_does_not_replace_a_database_that_its_log_never_held(databases, s
         assert inspect_database("default").applied_index == 0
 
 
-def test_a_database_that_had_our_engine_without_a_node_begins_without_marks(databases, settings):
+def test_a_database_that_had_our_engine_without_a_node_begins_without_row_versions(databases, settings):
     """Else each transaction that reads the table would conflict, until the log has passed the old versions."""
     with default_database(databases[1]), log_replaced("default", InlineLog()):
         for stock in range(1, 5):

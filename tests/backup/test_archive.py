@@ -170,7 +170,7 @@ def test_a_stored_file_replaces_an_incomplete_one_of_its_name(store, save):
 
 @pytest.mark.parametrize("name", [piece_name(6, 10), f"snapshot-{10:020d}-20260301T121000Z.raftlog"])
 def test_a_kill_during_a_save_leaves_no_backup_and_pruning_removes_the_rest(name, tmp_path):
-    """A copy of the folder between two reads has the files that a kill would leave."""
+    """A copy of the directory between two reads has the files that a kill would leave."""
 
     class Killed(io.BytesIO):
         def read(self, size=-1):

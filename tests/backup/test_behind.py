@@ -88,7 +88,7 @@ def test_a_database_that_may_lack_writes_is_handed_back_only_by_force(member, tm
 
 
 @pytest.mark.parametrize("was_interrupted", [False, True])
-def test_one_other_member_of_three_is_enough_and_an_election_is_no_write(member, was_interrupted):
+def test_one_other_member_of_three_is_enough_and_an_election_is_not_a_write(member, was_interrupted):
     if was_interrupted:
         move_directory(load_settings(), "noon")
     with pytest.raises(CommandError, match="b, c may have acknowledged"):

@@ -1,4 +1,4 @@
-"""A folder is set aside whole, and the next one is made in its place."""
+"""A directory is moved aside whole, and the next one is made in its place."""
 
 import os
 from types import SimpleNamespace
@@ -9,7 +9,7 @@ import pytest
 from raftlog.backup.empty import move_directory
 
 
-def test_a_linked_folder_stays_on_its_disk(tmp_path):
+def test_a_linked_directory_stays_on_its_disk(tmp_path):
     (tmp_path / "disk").mkdir()
     (tmp_path / "disk/segment").write_text("entries")
     (link := tmp_path / "raft").symlink_to(tmp_path / "disk")
@@ -18,7 +18,7 @@ def test_a_linked_folder_stays_on_its_disk(tmp_path):
     assert (link.resolve(), os.listdir(link)) == (tmp_path / "disk", [])
 
 
-def test_a_folder_that_cannot_be_renamed_names_a_way_out(tmp_path, monkeypatch):
+def test_a_directory_that_cannot_be_renamed_names_a_way_out(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "rename", Mock(side_effect=OSError("Device or resource busy")))
     with pytest.raises(OSError, match=r"busy\. Move it manually"):
         move_directory(SimpleNamespace(data_dir=tmp_path), "noon")

@@ -1,4 +1,4 @@
-"""`raft recover` plans a new cluster, and leaves a whole folder even after a crash."""
+"""`raft recover` plans a new cluster, and leaves a whole directory even after a crash."""
 
 import msgspec
 import pytest
@@ -105,7 +105,7 @@ def test_a_lone_learner_can_begin_the_new_cluster():
     assert plan.lost == ("a", "b", "c")
 
 
-# The folder
+# The directory
 
 
 @pytest.fixture
@@ -116,8 +116,8 @@ def settings(tmp_path):
 
 
 @pytest.fixture
-def folder(settings):
-    """The folder of node a, which was a follower in term 4. Its log holds five entries of term 3."""
+def directory(settings):
+    """The directory of node a, which was a follower in term 4. Its log holds five entries of term 3."""
     storage = open_storage(settings.data_dir, node_id="a", cluster="shop", new_incarnation="a" * 32)
     payloads = [encode_configuration(members())] + [bytes([COMMAND]) + b"x" * 40] * 4
     storage.log.append(EntryBatch(1, [Run(count=5, term=3, log_time=1_000)], payloads))
@@ -147,8 +147,8 @@ def check(settings, position):
         storage.close()
 
 
-def test_the_log_goes_on_as_that_of_a_cluster_of_one(settings, folder):
-    plan = make_plan(survivors.read(folder), [])
+def test_the_log_continues_as_that_of_a_cluster_of_one(settings, directory):
+    plan = make_plan(survivors.read(directory), [])
     assert (plan.survivor.last_index, plan.survivor.last_term, plan.later_term) == (5, 3, 4)
     configuration = execute_plan(plan, settings)
     assert configuration.cluster_id != CLUSTER_ID
@@ -166,11 +166,11 @@ def test_the_log_goes_on_as_that_of_a_cluster_of_one(settings, folder):
     with pytest.raises(IdentityMismatch, match="belongs to cluster d"):
         check(settings, ("d" * 32, 4, 3))
     with pytest.raises(SurvivorError, match="nothing to recover"):
-        make_plan(survivors.read(folder), [])
+        make_plan(survivors.read(directory), [])
 
 
-def test_an_interrupted_recovery_keeps_the_node_from_starting_and_can_be_repeated(settings, folder, monkeypatch):
-    plan = make_plan(survivors.read(folder), [])
+def test_an_interrupted_recovery_keeps_the_node_from_starting_and_can_be_repeated(settings, directory, monkeypatch):
+    plan = make_plan(survivors.read(directory), [])
 
     def fails(*arguments):
         raise StorageFailed("the power went")
@@ -181,15 +181,15 @@ def test_an_interrupted_recovery_keeps_the_node_from_starting_and_can_be_repeate
             execute_plan(plan, settings)
     with pytest.raises(IdentityMismatch, match="was interrupted here"):
         check(settings, (CLUSTER_ID, 5, 3))
-    begun = survivors.read(folder)
+    begun = survivors.read(directory)
     assert begun.cluster_id == CLUSTER_ID != begun.directory_cluster_id
     configuration = execute_plan(make_plan(begun, []), settings)
     assert configuration.cluster_id == begun.directory_cluster_id
     check(settings, (CLUSTER_ID, 5, 3))
 
 
-def test_a_folder_in_use_or_changed_meanwhile_is_left_alone(settings, folder):
-    plan = make_plan(survivors.read(folder), [])
+def test_a_directory_in_use_or_changed_meanwhile_is_left_alone(settings, directory):
+    plan = make_plan(survivors.read(directory), [])
     storage = opened(settings)
     with pytest.raises(DirectoryInUse):
         execute_plan(plan, settings)
@@ -200,9 +200,9 @@ def test_a_folder_in_use_or_changed_meanwhile_is_left_alone(settings, folder):
         execute_plan(plan, settings)
 
 
-def test_a_report_can_be_read_from_a_file(settings, folder, tmp_path):
+def test_a_report_can_be_read_from_a_file(settings, directory, tmp_path):
     report = tmp_path / "a.json"
-    found = survivors.read(folder)
+    found = survivors.read(directory)
     report.write_text(survivors.encode_report(found))
     assert survivors.read(report) == found
     report.write_text("{}")
@@ -210,10 +210,10 @@ def test_a_report_can_be_read_from_a_file(settings, folder, tmp_path):
         survivors.read(report)
     with pytest.raises(SurvivorError, match="not a node's data directory"):
         survivors.read(tmp_path)
-    hard_state = folder / "hard_state"
+    hard_state = directory / "hard_state"
     hard_state.write_bytes(b"\x01" + hard_state.read_bytes()[1:])
     with pytest.raises(SurvivorError, match="cannot be used"):
-        survivors.read(folder)
+        survivors.read(directory)
 
 
 def test_a_survivor_with_a_cut_log_does_not_make_up_a_majority():

@@ -97,7 +97,7 @@ def test_a_restore_ends_at_the_chosen_entry(backup, settings):
     connection.close()
 
 
-def test_a_backup_that_somebody_else_has_signed_is_refused_before_anything_is_set_aside(backup, settings):
+def test_a_backup_that_somebody_else_has_signed_is_refused_before_anything_is_moved_aside(backup, settings):
     path, _ = backup
     names = sorted(Item.objects.values_list("name", flat=True))
     raw = {"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": settings.data_dir}
@@ -146,7 +146,7 @@ def test_an_interrupted_restore_keeps_the_node_from_starting(backup, settings, m
     connection.close()
 
 
-def test_a_restored_database_that_was_edited_is_no_leftover(backup, settings):
+def test_a_restored_database_that_was_edited_is_not_a_leftover(backup, settings):
     arguments = ["raft", "restore", str(backup[0]), "--noinput"]
     empty_database(settings, "before")
     with override_settings(RAFTLOG={"NODE_ID": "a", "DATA_DIR": settings.data_dir}):
@@ -174,8 +174,8 @@ def test_a_host_that_has_data_is_refused(backup, settings):
         refuse_data(settings)
 
 
-def test_a_backup_without_a_node_describes_its_entry_from_the_folder(settings, tmp_path):
-    """A backup needs the term, time and configuration of the last applied entry. The log in the folder has them."""
+def test_a_backup_without_a_node_describes_its_entry_from_the_directory(settings, tmp_path):
+    """A backup needs the term, time and configuration of the last applied entry. The log in the directory has them."""
     storage = open_storage(settings.data_dir, node_id="a", cluster="raftlog", new_incarnation="a" * 32)
     for number, payload in enumerate(opened().payloads):
         storage.log.append(batch([payload], 1 + number, log_time=START + number))

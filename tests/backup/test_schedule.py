@@ -193,7 +193,7 @@ def test_entries_that_are_compacted_meanwhile_raise_a_backup_error(make, storage
 
 @pytest.mark.parametrize("raises", [True, False])
 def test_a_file_that_was_not_stored_whole_does_not_stay(make, storage, log, monkeypatch, raises):
-    """A restore would choose it, and the next leader would go on after it."""
+    """A restore would choose it, and the next leader would continue after it."""
     schedule, save = make(), storage.save
 
     def runs_full(name, content):

@@ -15,7 +15,7 @@ from raftlog.runtime.ports import APPLIED, Outcome
 BEFORE = {"latency": 0.4, "clients": 2.0}  # the recorded ratios
 
 # Words, name -> the two parts of the ratio in each try, and the names of the ratios that have collapsed.
-VERDICTS = [
+CASES = [
     ("the least of both count", {"latency": [(0.4, 9.0), (7.0, 1.0)], "clients": [(2.0, 1.0)]}, []),
     (
         "a floor that was disturbed does not help",
@@ -28,12 +28,12 @@ VERDICTS = [
 ]
 
 
-@pytest.mark.parametrize(("found", "fallen"), [row[1:] for row in VERDICTS], ids=[row[0] for row in VERDICTS])
+@pytest.mark.parametrize(("found", "fallen"), [row[1:] for row in CASES], ids=[row[0] for row in CASES])
 def test_a_ratio_below_half_of_the_recorded_one_has_collapsed(found, fallen):
     assert collapsed(found, BEFORE) == fallen
 
 
-def test_a_ratio_that_nobody_measured_is_no_success():
+def test_a_ratio_that_nobody_measured_is_not_a_success():
     with pytest.raises(KeyError, match="clients"):
         collapsed({"latency": [(0.4, 1.0)]}, BEFORE)
 

@@ -26,7 +26,7 @@ WIDTH, HEIGHT = 820, 675
 
 
 class Demo:
-    """The process, in a folder of its own."""
+    """The process, in a directory of its own."""
 
     def __init__(self, directory: Path, nodes: int) -> None:
         self.directory = directory / "demo"
@@ -47,8 +47,8 @@ class Demo:
             assert self.process.poll() is None, self.text()
             assert clock.monotonic() < deadline, self.text()
             clock.sleep(0.1)
-        for folder in () if self._clients else self.directory.iterdir():
-            settings = conf.load_settings(options_of(folder))
+        for node_directory in () if self._clients else self.directory.iterdir():
+            settings = conf.load_settings(options_of(node_directory))
             client = NodeClient(f"unix:{settings.socket_path}", settings.secret_keys, settings.cluster)
             self._clients[settings.node_id] = client
         return found[1]
@@ -73,8 +73,8 @@ class Demo:
             return None
 
 
-def options_of(folder: Path) -> dict[str, Any]:
-    """RAFTLOG of the running node whose folder this is."""
+def options_of(node_directory: Path) -> dict[str, Any]:
+    """RAFTLOG of the running node whose directory this is."""
     for process in Path("/proc").iterdir():
         if process.name.isdecimal() and int(process.name) != os.getpid():
             try:
@@ -82,9 +82,9 @@ def options_of(folder: Path) -> dict[str, Any]:
             except OSError:  # it has ended, or belongs to another user
                 continue
             environment = dict(each.partition("=")[::2] for each in variables)
-            if environment.get("RAFTLOG_DATA_DIR", "").startswith(f"{folder}/"):
+            if environment.get("RAFTLOG_DATA_DIR", "").startswith(f"{node_directory}/"):
                 return json.loads(environment["RAFTLOG_OPTIONS"])
-    raise LookupError(f"no node runs in {folder}")
+    raise LookupError(f"no node runs in {node_directory}")
 
 
 class RoomPage:

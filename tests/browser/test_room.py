@@ -39,7 +39,7 @@ def room(browser, demo):  # noqa: F811
 FILMS = IMAGES if os.environ.get("RAFTLOG_SCREENSHOTS") else None
 
 
-def test_when_the_leader_dies_the_others_elect_one_and_go_on(room, demo, tmp_path):
+def test_when_the_leader_dies_the_others_elect_one_and_continue(room, demo, tmp_path):
     [old] = room.lanes("leader")
     with room.film("election", FILMS or tmp_path), room.scene("election"):
         room.page.wait_for_selector(f".lane.killed[data-node={old}]")
@@ -72,7 +72,7 @@ def test_entries_that_a_leader_has_alone_are_overwritten_when_it_comes_back(room
     assert demo.status(node_id)["leader_id"] == room.lanes("leader")[0]
 
 
-def test_seven_nodes_lose_three_and_go_on(room, demo):
+def test_seven_nodes_lose_three_and_continue(room, demo):
     with room.film("most", FILMS), room.scene("most"):
         room.wait("document.querySelectorAll('.lane.killed').length === 3")
         victims = room.lanes("killed")

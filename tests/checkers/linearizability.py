@@ -55,7 +55,7 @@ class Counterexample:
 
 
 @dataclass(slots=True)
-class Verdict:
+class CheckResult:
     """Result of check(). `undecided` names partitions whose search has reached the limit."""
 
     is_linearizable: bool
@@ -66,12 +66,12 @@ class Verdict:
     undecided: list[Hashable] = field(default_factory=list)
 
 
-def check(history: Iterable[Operation], model: Model, max_configurations: int = MAX_CONFIGURATIONS) -> Verdict:
+def check(history: Iterable[Operation], model: Model, max_configurations: int = MAX_CONFIGURATIONS) -> CheckResult:
     """Check a history against a model.
 
     Args:
         history: operations of all clients, in any order. Operations with equal times count as concurrent.
-        max_configurations: the search of a partition stops after so many. The verdict then has the partition in
+        max_configurations: the search of a partition stops after so many. The result then has the partition in
             `undecided`, and `is_linearizable` is False.
     """
     parts: dict[Hashable, list[Operation]] = defaultdict(list)
@@ -79,19 +79,19 @@ def check(history: Iterable[Operation], model: Model, max_configurations: int = 
     for operation in history:
         total += 1
         parts[model.partition(operation)].append(operation)
-    verdict = Verdict(True, total, len(parts), 0)
+    result = CheckResult(True, total, len(parts), 0)
     for partition, operations in parts.items():
         search = _Search(operations, model, max_configurations)
         outcome = search.run()
-        verdict.configurations += search.configurations
+        result.configurations += search.configurations
         if outcome is None:
-            verdict.undecided.append(partition)
-            verdict.is_linearizable = False
+            result.undecided.append(partition)
+            result.is_linearizable = False
         elif not outcome:
-            verdict.is_linearizable = False
-            verdict.counterexample = search.counterexample(partition)
+            result.is_linearizable = False
+            result.counterexample = search.counterexample(partition)
             break
-    return verdict
+    return result
 
 
 class _Event:
@@ -194,7 +194,7 @@ class _Search:
             stack.pop()
             if not self.path:
                 return False
-            self._take_back()
+            self._backtrack()
         return True
 
     def _place_one(self, candidates: list[Candidate]) -> bool:
@@ -218,7 +218,7 @@ class _Search:
             return True
         return False
 
-    def _take_back(self) -> None:
+    def _backtrack(self) -> None:
         event, _, self.state, self.placed_known, self.placed_unknown = self.path.pop()
         if event is not None:
             _relink(event.match)
@@ -244,7 +244,7 @@ class _Search:
 
     def _unanswered(self, limit: int) -> list[Candidate]:
         candidates: list[Candidate] = []
-        alike = set()
+        tried = set()
         for position, bit, operation in self.unknown:
             if position > limit:
                 break
@@ -252,8 +252,8 @@ class _Search:
                 # Of several equal operations without answers, only the earliest is tried.
                 question = (operation.action, operation.argument, operation.key)
                 _, after = self.model.step(self.state, operation)
-                if question not in alike and after != self.state:
-                    alike.add(question)
+                if question not in tried and after != self.state:
+                    tried.add(question)
                     candidates.append((None, bit, operation, after))
         return candidates
 

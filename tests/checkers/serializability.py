@@ -245,7 +245,7 @@ class Anomaly:
 
 
 @dataclass
-class Verdict:
+class CheckResult:
     transactions: int = 0
     edges: int = 0
     anomalies: list[Anomaly] = field(default_factory=list)
@@ -266,7 +266,7 @@ class _Access(NamedTuple):
     last_write: str | None
 
 
-def check(transactions: Iterable[Transaction], version_order: Mapping[str, Sequence[str]] | None = None) -> Verdict:
+def check(transactions: Iterable[Transaction], version_order: Mapping[str, Sequence[str]] | None = None) -> CheckResult:
     """Check a history.
 
     Args:
@@ -279,12 +279,12 @@ def check(transactions: Iterable[Transaction], version_order: Mapping[str, Seque
 
 
 class _Check:
-    """The check of one history. run() fills the verdict. `_versions` has each written value, by key and value."""
+    """The check of one history. run() fills the result. `_versions` has each written value, by key and value."""
 
     def __init__(self, transactions: list[Transaction], version_order: Mapping[str, Sequence[str]]) -> None:
         self._all = transactions
         self._version_order = version_order
-        self._verdict = Verdict()
+        self._result = CheckResult()
         self._versions: dict[tuple[str, str], _Version] = {}
         for number, transaction in enumerate(transactions):
             self._take_writes(number, transaction)
@@ -303,19 +303,19 @@ class _Check:
         for key, value in last.items():
             self._versions[key, value] = _Version(number, is_final=True)
 
-    def run(self) -> Verdict:
+    def run(self) -> CheckResult:
         included = self._included()
         accesses = {number: self._accesses(self._all[number]) for number in included}
         graph = Graph([self._all[number].name for number in range(len(self._all))])
         self._reads_from(graph, accesses)
         self._version_edges(graph, accesses)
         add_real_time(graph, [(number, self._all[number]) for number in sorted(included)])
-        self._verdict.transactions = len(included)
-        self._verdict.edges = graph.edge_count
+        self._result.transactions = len(included)
+        self._result.edges = graph.edge_count
         for cycle in graph.cycles():
             names = tuple(self._all[edge.source].name for edge in cycle.edges)
-            self._verdict.anomalies.append(Anomaly(cycle.kind, cycle.text(), names))
-        return self._verdict
+            self._result.anomalies.append(Anomaly(cycle.kind, cycle.text(), names))
+        return self._result
 
     def _included(self) -> set[int]:
         """Transactions that took effect: they committed, or another one that took effect has read from them."""
@@ -374,8 +374,8 @@ class _Check:
             graph.add(Edge(version.writer, reader, "wr", words, key))
 
     def _add(self, kind: str, text: str, *transactions: Transaction) -> None:
-        if len(self._verdict.anomalies) < MAX_READS_SHOWN:
-            self._verdict.anomalies.append(Anomaly(kind, text, tuple(t.name for t in transactions)))
+        if len(self._result.anomalies) < MAX_READS_SHOWN:
+            self._result.anomalies.append(Anomaly(kind, text, tuple(t.name for t in transactions)))
 
     def _version_edges(self, graph: Graph, accesses: Mapping[int, Mapping[str, _Access]]) -> None:
         readers: dict[tuple[str, str | None], list[int]] = defaultdict(list)

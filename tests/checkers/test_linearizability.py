@@ -89,7 +89,7 @@ class KeyedRegister(CompareAndSetRegister):
 
 @given(register_operations(keys=("a", "b")))
 @settings(max_examples=150)
-def test_checking_each_key_by_itself_gives_the_verdict_of_the_whole(operations):
+def test_checking_each_key_by_itself_gives_the_result_of_the_whole(operations):
     model = KeyedRegister(0)
     assert check(operations, model).is_linearizable == brute_force(operations, model)
 
@@ -109,24 +109,24 @@ def test_a_stale_read_is_found_and_explained():
         operation("b", "write", 2, start=2, end=3, output=None),
         operation("c", "read", None, start=4, end=5, output=1),
     ]
-    verdict = check(history, Register(0))
-    assert not verdict.is_linearizable
-    assert verdict.counterexample.failed is history[2]
-    assert [o.argument for o in verdict.counterexample.placed] == [1, 2]
-    text = verdict.counterexample.text()
+    result = check(history, Register(0))
+    assert not result.is_linearizable
+    assert result.counterexample.failed is history[2]
+    assert [o.argument for o in result.counterexample.placed] == [1, 2]
+    text = result.counterexample.text()
     assert "cannot be placed" in text
     assert "c: read() -> 1" in text
-    page = verdict.counterexample.html()
+    page = result.counterexample.html()
     assert page.count('class="op') == 3
     assert page.count("op failed") == 1
     assert "http" not in page  # self-contained
 
 
 def test_a_first_operation_that_fits_nowhere_is_explained_too():
-    verdict = check([operation("a", "read", None, start=0, end=1, output=7)], Register(0))
-    assert verdict.counterexample.placed == []
-    assert "the first state" in verdict.counterexample.text()
-    assert "op failed" in verdict.counterexample.html()
+    result = check([operation("a", "read", None, start=0, end=1, output=7)], Register(0))
+    assert result.counterexample.placed == []
+    assert "the first state" in result.counterexample.text()
+    assert "op failed" in result.counterexample.html()
 
 
 def test_an_unanswered_write_may_take_effect_late_or_never():
@@ -217,9 +217,9 @@ def simulated_history(seed, count, clients, unknown_share, keys):
 )
 def test_thousands_of_operations_are_checked(count, clients, share, keys):
     history = simulated_history(seed=7, count=count, clients=clients, unknown_share=share, keys=keys)
-    verdict = check(history, KeyValueMap())
-    assert verdict.is_linearizable
-    assert verdict.operations == count
+    result = check(history, KeyValueMap())
+    assert result.is_linearizable
+    assert result.operations == count
     reads = [o for o in history if o.action == "get" and not o.is_unknown and isinstance(o.output, int)]
     reads[len(reads) // 2].output = -1
     assert check(history, KeyValueMap()).counterexample.failed is reads[len(reads) // 2]
@@ -227,10 +227,10 @@ def test_thousands_of_operations_are_checked(count, clients, share, keys):
 
 def test_a_search_beyond_its_limit_is_undecided_and_says_so():
     history = simulated_history(seed=1, count=200, clients=8, unknown_share=0.0, keys=1)
-    verdict = check(history, KeyValueMap(), max_configurations=10)
-    assert not verdict.is_linearizable
-    assert verdict.counterexample is None
-    assert verdict.undecided == ["k0"]
+    result = check(history, KeyValueMap(), max_configurations=10)
+    assert not result.is_linearizable
+    assert result.counterexample is None
+    assert result.undecided == ["k0"]
 
 
 def test_histories_survive_json_lines():

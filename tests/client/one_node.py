@@ -14,10 +14,10 @@ from tests.state_machine.node import OneNode
 from tests.state_machine.primary import queues_commands
 
 
-def sqlite_settings(folder):
+def sqlite_settings(directory):
     return {
         "ENGINE": "raftlog.backends.sqlite3",
-        "NAME": str(folder / "db.sqlite3"),
+        "NAME": str(directory / "db.sqlite3"),
         "OPTIONS": {"init_command": "PRAGMA synchronous = OFF"},
     }
 

@@ -71,8 +71,8 @@ def assert_fingerprints(node):
     node.settle()
     raw = sqlite3.connect(connections["default"].settings_dict["NAME"])
     found = scan(raw, Schema(raw))
-    marks = Versions(raw).tables()
-    assert [name for name, total in found.items() if marks[name].remainder(total).is_edit] == []
+    versions = Versions(raw).tables()
+    assert [name for name, total in found.items() if versions[name].remainder(total).is_edit] == []
     assert Versions(raw).positions().applied == node.machine.last_applied
     raw.close()
 

@@ -13,7 +13,7 @@ from tests.client.test_session import node  # noqa: F401  (a fixture)
 
 EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], read_tables=[], read_rows=[])
 
-VERDICTS = [
+REJECTIONS = [
     (ApplyStatus.CONFLICT, raftlog.TransactionConflict),
     (ApplyStatus.UNIQUE_CONFLICT, raftlog.exceptions.UniqueConflict),
     (ApplyStatus.INTEGRITY, IntegrityError),
@@ -41,7 +41,7 @@ def test_outcome_returns_none_for_a_transaction_that_was_committed_later(node, l
     assert raftlog.outcome(proposal_id) is None
 
 
-@pytest.mark.parametrize(("kind", "error"), VERDICTS)
+@pytest.mark.parametrize(("kind", "error"), REJECTIONS)
 def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, log, kind, error):  # noqa: F811
     proposal_id = give_up(log)
     node.answer(0, FAILED, encode_apply_result(ApplyResult(kind, "somebody was first")))

@@ -144,7 +144,7 @@ def test_without_a_node_nothing_is_proposed(node):
     ],
 )
 def test_a_refused_proposal_raises_the_error_that_the_node_named(nails, name, kind):
-    """A name that is unknown, or that is no refusal of a proposal, becomes NotProposed."""
+    """A name that is unknown, or that is not a refusal of a proposal, becomes NotProposed."""
     nails.refuse = lambda payloads: name
     with pytest.raises(kind, match="as told") as caught:
         commands.take.propose(name="nail", quantity=1)

@@ -158,7 +158,7 @@ def test_an_unfinished_query_makes_no_linearizable_read_stale(node, engine):
         with raftlog.linearizable():
             assert Note.objects.filter(text="new").exists()
         assert [note.text for note in notes] == [str(number) for number in range(1, 300)]
-    else:  # SQLite itself goes on in the snapshot of the open query, and nobody else can end that
+    else:  # SQLite itself continues in the snapshot of the open query, and nobody else can end that
         with pytest.raises(raftlog.ReadNotConfirmed, match=r"unfinished query \(\.iterator\(\)\)"):
             raftlog.linearizable(timeout=0.05).__enter__()
         notes.close()

@@ -1,4 +1,4 @@
-"""Each condition of a node has a name, a text, and the commands that mend it. With most of them the node is not up."""
+"""Each condition of a node has a name, a text, and commands that fix it. With most of them the node is not up."""
 
 import io
 import re
@@ -37,11 +37,11 @@ def settings(**changes):
 
 def status(node_id, **changes):
     members = {
-        each: {"address": address, "voter": True, "incarnation": f"folder-{each}", "last_contact": 0.1}
+        each: {"address": address, "voter": True, "incarnation": f"directory-{each}", "last_contact": 0.1}
         for each, address in ADDRESSES.items()
     }
     return {
-        "node_id": node_id, "cluster_id": "f00", "incarnation": f"folder-{node_id}", "role": "follower",
+        "node_id": node_id, "cluster_id": "f00", "incarnation": f"directory-{node_id}", "role": "follower",
         "current_term": 3, "leader_id": "b", "commit_index": 9, "last_applied": 9, "problems": [], "members": members,
         "configuration": CONFIGURATION, "address": ADDRESSES.get(node_id, WAITING_NODE["ADDRESS"]),
     } | changes  # fmt: skip
@@ -145,7 +145,7 @@ def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
     )
 
 
-def test_a_cluster_whose_databases_have_all_diverged_begins_anew_with_one_of_them():
+def test_a_cluster_whose_databases_have_all_diverged_starts_over_with_one_of_them():
     diverged = {"problems": [f"{DIVERGED}it was modified outside the log"], "warnings": ["c: diverged, too"]}
     report = report_of(
         settings(), a=status("a", **diverged), b=status("b", role="leader", **diverged), c=status("c", **diverged)
@@ -177,7 +177,7 @@ def test_a_node_that_waits_to_be_added_is_shown_with_the_command_that_adds_it():
     assert health(report) == "3 of 3 up; one more may fail."
 
 
-def test_a_node_that_does_not_run_is_shown_with_the_reason_in_its_folder(tmp_path):
+def test_a_node_that_does_not_run_is_shown_with_the_reason_in_its_directory(tmp_path):
     write_last_end(tmp_path, LastEnd("log_lost", "LogLost: the log ends at 0", 0))
     here = settings(NODE_ID="c", DATA_DIR=str(tmp_path))
     report = report_of(here, a=status("a"), b=status("b", role="leader"))
@@ -269,7 +269,7 @@ def test_a_node_is_asked_at_each_of_its_known_addresses(monkeypatch):
     assert {each["name"] for each in report.conditions} == {"moved", "election"}
 
 
-def test_the_folder_names_the_members_while_the_local_node_is_down(tmp_path):
+def test_the_directory_names_the_members_while_the_local_node_is_down(tmp_path):
     """MEMBERS in the settings names only the first members."""
     servers = {node_id: Server(ADDRESSES[node_id], node_id * 32) for node_id in "bc"}
     entry = encode_configuration(Configuration("f" * 32, servers, ("b", "c")))

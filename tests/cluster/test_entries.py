@@ -38,13 +38,13 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 SESSION = bytes(range(16))
-SHAPE = b"12345678"  # digest of the table's columns
+SCHEMA_DIGEST = b"12345678"  # digest of the table's columns
 COLUMNS = Columns(("id", "name", "stock"), (0,))
 TIME = 1_700_000_000_000_000  # microseconds
 
 
 def columns_of(table, digest):
-    return COLUMNS if (table, digest) == ("shop_item", SHAPE) else None
+    return COLUMNS if (table, digest) == ("shop_item", SCHEMA_DIGEST) else None
 
 
 def entry_of(payload, *, arguments=True):
@@ -56,7 +56,7 @@ def client(kind, body=b""):
     return client_payload(kind=kind, session=SESSION, sequence=4, acknowledged_below=0, body=body)
 
 
-def rows(*steps, tables=(("shop_item", SHAPE),)):
+def rows(*steps, tables=(("shop_item", SCHEMA_DIGEST),)):
     return client(
         TRANSACTION,
         encode_write_set(
@@ -109,7 +109,7 @@ def test_the_rows_of_a_transaction_are_described_with_column_names():
     assert (entry["read_tables"], entry["read_rows"]) == (["shop_cart"], 1)
 
 
-def test_values_are_named_by_position_where_the_table_had_another_shape():
+def test_values_are_named_by_position_where_the_table_had_another_schema():
     """The table may have new columns by now, so their names may not fit the entry's values."""
     entry = entry_of(rows(Updates(0, [2], [[1, b"h" * 16, 4]]), tables=[("shop_item", b"another.")]))
     assert line_of(entry) == "update shop_item key 0=1: column 2=4"

@@ -42,13 +42,13 @@ def answering():
 
 @pytest.fixture
 def looks():
-    """The peers to which the node was asked to connect anew."""
+    """The peers to which the node was asked to reconnect."""
     return []
 
 
 @pytest.fixture
 def known(clock, noted, answering, looks):
-    servers = {"a": Server("a:log", "folder-a"), "b": Server("b:log", "folder-b")}
+    servers = {"a": Server("a:log", "directory-a"), "b": Server("b:log", "directory-b")}
     settings = SimpleNamespace(node_id="a", address="a:mine", members={"a": "a:mine", "b": "b:settings"})
     configuration = Configuration("c" * 32, servers, ("a", "b"))
 
@@ -68,7 +68,7 @@ def known(clock, noted, answering, looks):
 
 
 def hello(run="first", **changes):
-    about = {"incarnation": "folder-b", "address": "b:named", "run": run} | changes
+    about = {"incarnation": "directory-b", "address": "b:named", "run": run} | changes
     return RemoteHello("b", PEER, 1, "c" * 32, **about)
 
 
@@ -100,7 +100,7 @@ def test_only_a_proved_address_is_written_into_the_log(known, noted, connects, c
     assert noted == expected
 
 
-def test_an_address_that_another_folder_names_is_ignored(known):
+def test_an_address_that_another_directory_names_is_ignored(known):
     known.was_found(hello(incarnation="emptied", address="b:elsewhere"))
     assert "b:elsewhere" not in [known.next("b") for _ in range(3)]
 

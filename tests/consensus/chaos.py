@@ -396,7 +396,7 @@ class Shrinking(Moving):
         self.pull(self.any_node())
 
     def pull(self, node_id: str) -> None:
-        """Begin to pull the snapshot that a server wants, pull more of it, or restore it once the log's writer is
+        """Begin to pull the snapshot that a server needs, pull more of it, or restore it once the log's writer is
         idle."""
         raft = self.rafts[node_id]
         wanted = raft.wanted_snapshot
@@ -446,7 +446,7 @@ class Shrinking(Moving):
         return [*super().disturbances(), self.lose_database, *[self.isolate, self.heal] * 6]
 
     def isolate(self) -> None:
-        """One server is alone, so that the others go on and compact the entries that it will need."""
+        """One server is alone, so that the others continue and compact the entries that it will need."""
         one = self.any_node()
         self.partition([one], [other for other in sorted(self.disks) if other != one])
 

@@ -29,7 +29,7 @@ def command(text: str = "x") -> bytes:
 
 def members(*node_ids: str, learners: Iterable[str] = (), incarnations: bool = False) -> Configuration:
     ids = [*node_ids, *learners]
-    servers = {node_id: Server(f"{node_id}:1", f"folder-{node_id}" if incarnations else "") for node_id in ids}
+    servers = {node_id: Server(f"{node_id}:1", f"directory-{node_id}" if incarnations else "") for node_id in ids}
     return Configuration(
         "c" * 32 if incarnations else "", servers, tuple(sorted(node_ids)), (), tuple(sorted(learners))
     )
@@ -39,7 +39,7 @@ class Disk:
     """The things that survive a restart: hard state, synced entries, and the applied index of the database."""
 
     def __init__(self, node_id: str) -> None:
-        self.incarnation = f"folder-{node_id}"
+        self.incarnation = f"directory-{node_id}"
         self.hard_state = HardState()
         self.base = NO_BASE
         self.batches: list[EntryBatch] = []
@@ -291,7 +291,7 @@ class Cluster:
         floor = raft.compaction_floor(self.now)
         base = raft.base_at(floor if index is None else max(min(index, floor), raft.log.base.index))
         if base.index == raft.log.base.index:
-            return base.index  # nothing new, or the log begins anew and the disk may not know it yet
+            return base.index  # nothing new, or the log starts over and the disk may not know it yet
         self.do(node_id, lambda raft: raft.log.compact_to(base))
         self.disks[node_id].compact_to(base)
         return base.index
@@ -331,7 +331,7 @@ class Cluster:
 
 
 def target(*voters, learners=(), address="{}:1"):
-    servers = {each: Server(address.format(each), f"folder-{each}") for each in (*voters, *learners)}
+    servers = {each: Server(address.format(each), f"directory-{each}") for each in (*voters, *learners)}
     return Configuration("c" * 32, servers, tuple(sorted(voters)), (), tuple(sorted(learners)))
 
 
@@ -342,7 +342,7 @@ def cluster_of(*node_ids, leader="a", learners=(), **settings):
 
 
 def add_host(cluster, node_id):
-    """Start a new server with an empty folder."""
+    """Start a new server with an empty directory."""
     cluster.disks[node_id] = Disk(node_id)
     cluster.events[node_id], cluster.reads[node_id] = [], []
     cluster.restart(node_id)

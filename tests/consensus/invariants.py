@@ -46,7 +46,7 @@ _STATE_RULES: Final[tuple[_Rule, ...]] = (
         ),
     ),
     (
-        "what a log no longer holds is committed, and durable unless the log is just beginning anew",
+        "what a log no longer holds is committed, and durable unless the log is just starting over",
         lambda s: s.log.base.index <= s.commit_index and (s.log.stable_index or s.log.base.index) >= s.log.base.index,
     ),
     (
@@ -292,7 +292,7 @@ def _payloads(log: RaftLog, first_index: int, last_index: int) -> Sequence[bytes
 
 def _check_leader_completeness(leader: ServerState, raft: ServerState) -> None:
     if raft.current_term > leader.current_term:
-        return  # an election is going on above this leader
+        return  # an election is in progress above this leader
     if last_agreement(leader.log, raft.log) < raft.commit_index:
         raise InvariantViolated(
             "a committed entry is present in the logs of the leaders of all higher terms (Leader Completeness): "

@@ -20,7 +20,7 @@ def append_entries(sender, recipient, *, term, prev=(0, 0), terms=(), entries=No
         entries=entries,
         leader_commit=commit,
         round=1,
-        recipient_incarnation=f"folder-{recipient}" if incarnation is None else incarnation,
+        recipient_incarnation=f"directory-{recipient}" if incarnation is None else incarnation,
     )
 
 
@@ -34,7 +34,7 @@ def acknowledgement(sender, recipient, *, term, index, success=True, incarnation
         match_index=index,
         **{"conflict_index": 0, "conflict_term": 0, "last_log_index": index, "applied_index": 0} | others,
         round=round,
-        incarnation=f"folder-{sender}" if incarnation is None else incarnation,
+        incarnation=f"directory-{sender}" if incarnation is None else incarnation,
     )
 
 
@@ -46,7 +46,7 @@ def vote_response(sender, *, term, granted=True, pre_vote=False, incarnation=Non
         "a",
         vote_granted=granted,
         pre_vote=pre_vote,
-        incarnation=f"folder-{sender}" if incarnation is None else incarnation,
+        incarnation=f"directory-{sender}" if incarnation is None else incarnation,
         log_is_empty=log_is_empty,
         reason=reason,
     )

@@ -38,7 +38,7 @@ def acks(cluster, sender="b"):
 def test_a_leader_times_the_answers_of_its_followers(three):
     three.run(1.0)
     trips = {peer: progress.round_trip for peer, progress in three.rafts["a"].progress.items()}
-    assert trips == {"b": 0.0, "c": 0.0}  # a test's clock stands still while messages travel
+    assert trips == {"b": 0.0, "c": 0.0}  # a test's clock stands still while messages are in transit
     assert three.rafts["a"].progress["b"].timed_round == 0
 
 
@@ -176,7 +176,7 @@ def test_followers_learn_of_a_newer_commit_index_at_once(three):
     assert [(len(each.entries), each.leader_commit) for each in appends(three)] == [(1, 2), (0, 3)]
 
 
-def test_a_newer_commit_index_travels_with_entries_where_there_are_some(three):
+def test_a_newer_commit_index_is_sent_with_entries_where_there_are_some(three):
     three.propose("a", "one")
     three.deliver(three.wire.pop(0))
     raft = three.rafts["a"]
@@ -284,14 +284,14 @@ def test_acknowledgements_of_another_incarnation_count_for_nothing(three):
 
 
 def test_a_server_refuses_entries_for_another_incarnation(three):
-    message = append_entries("c", "b", term=7, incarnation="an older folder")
+    message = append_entries("c", "b", term=7, incarnation="an older directory")
     three.deliver_anyway(message)
     assert (acks(three)[0].success, three.rafts["b"].current_term) == (False, 2)
 
 
 def test_an_answer_to_an_earlier_leadership_counts_for_nothing(three):
-    """The same server leads again, and counts its rounds anew. The follower has answered no round of the new term
-    yet."""
+    """The same server leads again, and counts its rounds from the start. The follower has answered no round of the new
+    term yet."""
     three.propose("a", "one")
     three.run(2)
     late = appends(three)[-1]

@@ -12,7 +12,7 @@ SECOND = 1_000_000
 HOUR = 3_600 * SECOND
 DECADE = 10 * 8_766 * HOUR
 EPOCH = 1_700_000_000 * SECOND
-CALM = SETTINGS.stabilization_period
+STABILIZATION = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
 
 
@@ -103,7 +103,7 @@ def test_a_leader_whose_clock_is_wrong_hands_over_at_once_and_for_good():
         "the clock of a is wrong: 60 minutes ahead of the median of the voters' clocks",
     ]
     successor = cluster.leader.node_id
-    cluster.run(3 * CALM)
+    cluster.run(3 * STABILIZATION)
     assert cluster.leader.node_id == successor
     assert judged(cluster, successor) == judged(cluster, "a")
     set_clock(cluster, "a", 0)
@@ -114,17 +114,17 @@ def test_a_leader_whose_clock_is_wrong_hands_over_at_once_and_for_good():
 def test_priority_gives_no_leadership_to_a_wrong_clock():
     cluster = with_clocks({"a": 0, "b": HOUR, "c": 0}, with_priorities({"a": 0, "b": 5, "c": 0}))
     cluster.elect("a")
-    cluster.run(2 * CALM)
+    cluster.run(2 * STABILIZATION)
     assert cluster.leader.node_id == "a"
     set_clock(cluster, "b", 0)
-    for _ in range(round(2 * CALM / 0.1)):
+    for _ in range(round(2 * STABILIZATION / 0.1)):
         cluster.run(0.1)
         for raft in cluster.rafts.values():
             raft.applied_to(raft.commit_index)
     assert cluster.leader.node_id == "b"
 
 
-def test_two_servers_whose_clocks_disagree_are_both_named_and_go_on_writing():
+def test_two_servers_whose_clocks_disagree_are_both_named_and_continue_writing():
     cluster = with_clocks({"a": HOUR, "b": 0})
     cluster.elect("a")
     cluster.run(1.0)
@@ -141,17 +141,17 @@ def test_two_servers_whose_clocks_disagree_are_both_named_and_go_on_writing():
     assert majority_time(cluster) == pytest.approx(true_time(cluster), abs=SECOND / 100)
 
 
-def test_a_hand_over_that_fails_is_not_tried_again_before_the_calm_is_over():
+def test_a_hand_over_that_fails_is_not_tried_again_before_the_stabilization_period_is_over():
     cluster = with_clocks({"a": HOUR, "b": 0, "c": 0})
     leader = cluster.elect("a")
-    for peer in ("b", "c"):  # withdrawn peers stand for no election
+    for peer in ("b", "c"):  # ineligible peers do not stand for election
         cluster.rafts[peer].stop_serving(cluster.now)
     refused = 0
     for _ in range(100):
-        cluster.run(CALM / 100)
+        cluster.run(STABILIZATION / 100)
         refused += bool(leader.leadership.transfer_to)
     assert leader.leadership is not None
-    assert 0 < refused <= 100 * (T + 0.1) / CALM * 2
+    assert 0 < refused <= 100 * (T + 0.1) / STABILIZATION * 2
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ def left_behind(*, entries: int = 8, settings: RaftSettings | None = None) -> Cl
 
 
 def pulled(cluster: Cluster, node_id: str = "c") -> LogBase:
-    """The server has pulled the snapshot that it wants, and restores it."""
+    """The server has pulled the snapshot that it needs, and restores it."""
     wanted = cluster.rafts[node_id].wanted_snapshot
     assert wanted is not None
     snapshot = cluster.snapshot(wanted.peer)
@@ -102,7 +102,7 @@ def test_reads_are_confirmed_by_answers_to_offers():
     assert cluster.reads["a"] == [(7, cluster.rafts["a"].commit_index)]
 
 
-def test_a_follower_whose_log_has_the_base_after_all_goes_on_without_a_snapshot():
+def test_a_follower_whose_log_has_the_base_after_all_continues_without_a_snapshot():
     """The leader only guesses, from refusals, where a follower's log ends."""
     cluster = left_behind()
     cluster.partition("ab", "c")
@@ -241,7 +241,7 @@ def test_restoring_discards_a_log_that_has_another_entry_there():
     assert SnapshotRestored(raft.current_term, snapshot.index, kept_log=False) in cluster.events["c"]
 
 
-def test_a_log_that_begins_anew_acknowledges_nothing_before_that_is_durable():
+def test_a_log_that_starts_over_acknowledges_nothing_before_that_is_durable():
     cluster = left_behind()
     snapshot = cluster.snapshot("a")
     cluster.full_disks.add("c")
@@ -351,7 +351,7 @@ def test_a_repeated_offer_after_restoring_asks_for_nothing():
     assert cluster.rafts["a"].progress["c"].state is ProgressState.REPLICATE
 
 
-def test_a_pull_goes_on_over_a_change_of_leader():
+def test_a_pull_continues_over_a_change_of_leader():
     """The snapshot may come from any server. The new leader makes its own offer, by its own log."""
     cluster = left_behind()
     snapshot = cluster.snapshot("a")
@@ -382,12 +382,12 @@ def test_a_server_restores_a_snapshot_while_a_new_leader_appends():
 
 
 def test_an_offer_to_another_incarnation_is_ignored():
-    """The offer is meant for a folder that is gone (rule: first election)."""
+    """The offer is meant for a directory that is gone (rule: first election)."""
     cluster = left_behind()
     offer = sent(cluster, InstallSnapshot, "a", "c")[-1]
     b = cluster.rafts["b"]
     newer = {"base_index": offer.base_index + 50, "snapshot_index": offer.snapshot_index + 50}
-    message = msgspec.structs.replace(offer, recipient="b", recipient_incarnation="folder-gone", **newer)
+    message = msgspec.structs.replace(offer, recipient="b", recipient_incarnation="directory-gone", **newer)
     cluster.do("b", lambda raft: raft.step(message, cluster.now))
     assert b.wanted_snapshot is None
 

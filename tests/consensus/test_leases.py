@@ -151,7 +151,7 @@ def test_a_planned_hand_over_waits_for_no_promise(three):
     assert three.leader.node_id == "b"
 
 
-def test_a_server_that_was_started_anew_keeps_its_promise(three):
+def test_a_server_that_was_restarted_keeps_its_promise(three):
     three.partition(["a"], ["b", "c"])
     began_at = three.now
     for node_id in "bc":
@@ -237,8 +237,8 @@ def test_acknowledgements_of_entries_carry_the_promise(three):
     assert {each.vote_hold for each in answers} == {TIMEOUT}
 
 
-def test_an_answer_for_an_earlier_folder_has_no_promise(three):
-    """When the answer comes, the leader may record this folder."""
+def test_an_answer_for_an_earlier_directory_has_no_promise(three):
+    """When the answer comes, the leader may record this directory."""
     three.partition(["a"], ["b", "c"])
     raft = three.rafts["b"]
     raft.election_deadline = float("inf")

@@ -282,7 +282,7 @@ def test_a_batch_that_begins_below_the_base_conflicts_only_above_it():
     assert log.conflict_with(batch(1, (2, 9))) == 6
 
 
-def test_a_log_that_is_compacted_to_its_end_goes_on_from_there():
+def test_a_log_that_is_compacted_to_its_end_continues_from_there():
     log = compacted(1, 3, base_index=2)
     assert (log.first_index, log.last_index, log.last_term, log.last_log_time) == (3, 2, 3, 2)
     assert not log.is_empty

@@ -124,7 +124,7 @@ def test_log_time_is_not_set_back_while_the_clocks_disagree():
         cluster.rafts["a"].set_log_time_back(cluster.now)
 
 
-def test_a_leader_whose_voters_clocks_are_not_known_goes_on_from_the_newest_entry():
+def test_a_leader_whose_voters_clocks_are_not_known_continues_from_the_newest_entry():
     cluster = Cluster("a", "b", "c", formed=True)
     leader = cluster.elect("a")
     assert leader.next_log_time(cluster.now) == leader.log.last_log_time == 0

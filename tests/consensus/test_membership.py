@@ -80,7 +80,7 @@ def test_a_new_server_that_is_down_costs_nothing_and_is_given_up():
     cluster.disks["b"] = Disk("b")
     change(cluster, target("a", "b"))
     cluster.propose("a", "one")
-    assert cluster.leader.commit_index == cluster.leader.log.last_index  # a learner is no part of the majority
+    assert cluster.leader.commit_index == cluster.leader.log.last_index  # a learner is not part of the majority
     cluster.run(31)
     assert steps(cluster) == [("a", "", ""), ("a", "", "b"), ("a", "", "")]
     (event,) = [event for event in cluster.events["a"] if isinstance(event, ChangeAbandoned)]
@@ -95,8 +95,9 @@ def test_a_learner_of_long_standing_is_promoted_at_once():
     assert steps(cluster)[-1] == ("abcd", "", "")
 
 
-def test_acknowledgements_of_an_older_folder_do_not_count_for_the_new_one():
-    """A server leaves and comes back under its name with an empty folder, while its leader still knows the old one."""
+def test_acknowledgements_of_an_older_directory_do_not_count_for_the_new_one():
+    """A server leaves and comes back under its name with an empty directory, while its leader still knows the old
+    one."""
     cluster = cluster_of(*"abc")
     cluster.propose("a", "one", "two")
     cluster.settle()
@@ -106,8 +107,8 @@ def test_acknowledgements_of_an_older_folder_do_not_count_for_the_new_one():
     assert "c" in cluster.rafts["a"].progress
     assert cluster.rafts["a"].progress["c"].match_index
     cluster.disks["c"] = Disk("c")
-    cluster.disks["c"].incarnation = "another folder"
-    wanted = target(*"ab").with_server("c", Server("c:1", "another folder"), voter=True)
+    cluster.disks["c"].incarnation = "another directory"
+    wanted = target(*"ab").with_server("c", Server("c:1", "another directory"), voter=True)
     change(cluster, wanted)
     assert cluster.rafts["a"].progress["c"].match_index == 0
     cluster.restart("c")
@@ -188,7 +189,7 @@ def test_a_joint_configuration_commits_only_with_both_majorities():
     committed = cluster.leader.commit_index
     cluster.propose("a", "one")
     cluster.settle()
-    assert cluster.rafts["a"].commit_index == committed  # a, d and e are no majority of a, b and c
+    assert cluster.rafts["a"].commit_index == committed  # a, d and e are not a majority of a, b and c
     cluster.heal()
     cluster.run(2)
     assert cluster.leader.configuration == target(*"ade")
@@ -198,7 +199,7 @@ REFUSED = [
     (target("a", "b"), 0, "based on the configuration at index 0, but the one at 1 is in force"),
     (Configuration("d" * 32, target("a").servers, ("a",)), 1, "of cluster 'dddd"),
     (Configuration("c" * 32, {"a": Server("a:1")}, ("a",)), 1, "incarnation of a is unknown"),
-    (Configuration("c" * 32, {"a": Server("a:1", "folder-new")}, ("a",)), 1, "remove it first, then add it"),
+    (Configuration("c" * 32, {"a": Server("a:1", "directory-new")}, ("a",)), 1, "remove it first, then add it"),
     (Configuration("c" * 32, target("a").servers, (), (), ("a",)), 1, "must name voters"),
 ]
 
@@ -364,7 +365,7 @@ def test_a_follower_writes_the_addresses_that_it_found_once_it_leads_unless_the_
 
 def test_addresses_wait_for_a_change_that_is_under_way():
     cluster = cluster_of(*"abc")
-    change(cluster, target(*"abcd"))  # d never answers, so that the change goes on
+    change(cluster, target(*"abcd"))  # d never answers, so that the change continues
     cluster.rafts["a"].note_address("b", "new-b:1")
     cluster.run(0.5)
     assert addresses(cluster)["b"] == "b:1"
@@ -398,7 +399,7 @@ def joining(*, timeout: float) -> Cluster:
     cluster.compact("a")
     cluster.restart("d")
     current = cluster.rafts["a"].configuration
-    servers = {**current.servers, "d": Server("d:1", "folder-d")}
+    servers = {**current.servers, "d": Server("d:1", "directory-d")}
     change(cluster, Configuration(current.cluster_id, servers, ("a", "b", "c", "d")))
     cluster.settle()
     return cluster

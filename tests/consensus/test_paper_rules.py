@@ -13,7 +13,7 @@ from tests.consensus.messages import acknowledgement, append_entries, vote_respo
 def vote(cluster, sender, recipient, *, term, last_log=(1, 1), transfer=True, pre_vote=False):
     """A request for a vote. Unless `transfer` is False, a server that hears a live leader answers it, too."""
     index, last_term = last_log
-    incarnations = (f"folder-{recipient}", f"folder-{sender}")
+    incarnations = (f"directory-{recipient}", f"directory-{sender}")
     return RequestVote(term, sender, recipient, index, last_term, pre_vote, transfer, *incarnations)
 
 

@@ -13,7 +13,7 @@ from raftlog.exceptions import LeaderBusy
 from tests.consensus.cluster import SETTINGS, Cluster
 from tests.consensus.invariants import InvariantViolated, check_state
 
-CALM = SETTINGS.stabilization_period
+STABILIZATION = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
 
 
@@ -59,8 +59,8 @@ def three():
     return cluster
 
 
-def test_a_leader_hands_over_to_the_highest_priority_after_a_calm_while(three):
-    run(three, CALM - 0.2)
+def test_a_leader_hands_over_to_the_highest_priority_after_a_stabilization_period(three):
+    run(three, STABILIZATION - 0.2)
     assert leads(three, "a")
     run(three, 1.0)
     assert leads(three, "b")
@@ -69,7 +69,7 @@ def test_a_leader_hands_over_to_the_highest_priority_after_a_calm_while(three):
 
 
 def test_leadership_does_not_come_back(three):
-    run(three, 3 * CALM)
+    run(three, 3 * STABILIZATION)
     assert leads(three, "b")
     assert len([event for node_id in three.rafts for event in transfers(three, node_id)]) == 1
 
@@ -77,56 +77,56 @@ def test_leadership_does_not_come_back(three):
 def test_equal_priorities_decide_nothing():
     cluster = with_priorities({"a": 2, "b": 2, "c": 2})
     cluster.elect("a")
-    run(cluster, 3 * CALM)
+    run(cluster, 3 * STABILIZATION)
     assert leads(cluster, "a")
     assert not transfers(cluster, "a")
 
 
-def test_a_server_that_comes_back_leads_only_after_the_calm(three):
+def test_a_server_that_comes_back_leads_only_after_the_stabilization_period(three):
     three.partition(["a", "c"], ["b"])
-    run(three, CALM)
+    run(three, STABILIZATION)
     three.heal()
     three.run(0.05)
-    run(three, CALM - 1.0)
+    run(three, STABILIZATION - 1.0)
     assert leads(three, "a") or leads(three, "c")
-    run(three, 2 * CALM)
+    run(three, 2 * STABILIZATION)
     assert leads(three, "b")
 
 
 def test_the_next_best_leads_while_the_best_is_down(three):
     three.crash("b")
-    run(three, CALM + 1.0)
+    run(three, STABILIZATION + 1.0)
     assert leads(three, "c")
     three.restart("b")
-    run(three, CALM + 1.5)
+    run(three, STABILIZATION + 1.5)
     assert leads(three, "b")
 
 
 def test_a_server_leads_only_once_its_database_has_caught_up(three):
-    for _ in range(round(2 * CALM / 0.1)):
+    for _ in range(round(2 * STABILIZATION / 0.1)):
         three.run(0.1)
         three.propose(three.leader.node_id, "one")
         for node_id in ("a", "c"):
             three.rafts[node_id].applied_to(three.rafts[node_id].commit_index)
         assert leads(three, "a") or leads(three, "c")
-    run(three, CALM + 1.5)
+    run(three, STABILIZATION + 1.5)
     assert leads(three, "b")
 
 
 def test_leadership_does_not_go_to_a_server_that_says_it_should_not_lead(three):
     three.do("b", lambda raft: raft.set_ineligible("its disk is full", three.now))
-    run(three, 2 * CALM)
+    run(three, 2 * STABILIZATION)
     assert leads(three, "c")
     three.do("b", lambda raft: raft.set_ineligible("", three.now))
-    run(three, CALM - 0.5)
+    run(three, STABILIZATION - 0.5)
     assert leads(three, "c")
     run(three, 1.5)
     assert leads(three, "b")
 
 
-def test_leadership_does_not_go_to_a_server_that_has_withdrawn(three):
+def test_leadership_does_not_go_to_a_server_that_is_ineligible(three):
     three.do("b", lambda raft: raft.stop_serving(three.now))
-    run(three, 2 * CALM)
+    run(three, 2 * STABILIZATION)
     assert leads(three, "c")
 
 
@@ -135,39 +135,39 @@ def test_leadership_does_not_move_while_the_members_change():
     leader = cluster.elect("a")
     cluster.run(0.1)
     cluster.cut("a", "d")
-    target = leader.configuration.with_server("d", Server("d:1", "folder-d"), voter=True)
+    target = leader.configuration.with_server("d", Server("d:1", "directory-d"), voter=True)
     cluster.do("a", lambda raft: raft.change_configuration(target, raft.configuration_index, cluster.now))
-    run(cluster, 2 * CALM)
+    run(cluster, 2 * STABILIZATION)
     assert leads(cluster, "a")
     cluster.heal()
-    run(cluster, CALM + 1.0)
+    run(cluster, STABILIZATION + 1.0)
     assert cluster.leader.configuration.voters == ("a", "b", "d")
     assert leads(cluster, "b")
 
 
-def test_a_server_that_has_just_come_back_waits_for_the_calm_when_its_priority_is_raised():
+def test_a_server_that_has_just_come_back_waits_for_the_stabilization_period_when_its_priority_is_raised():
     """The leader had no reason to check it while it was away."""
     cluster = with_priorities({"a": 0, "b": 0, "c": 0})
     leader = cluster.elect("a")
     cluster.partition(["a", "b"], ["c"])
-    run(cluster, CALM)
+    run(cluster, STABILIZATION)
     cluster.heal()
     run(cluster, 0.5)
-    target = leader.configuration.with_server("c", Server("c:1", "folder-c", priority=5), voter=True)
+    target = leader.configuration.with_server("c", Server("c:1", "directory-c", priority=5), voter=True)
     cluster.do("a", lambda raft: raft.change_configuration(target, raft.configuration_index, cluster.now))
-    run(cluster, CALM - 1.0)
+    run(cluster, STABILIZATION - 1.0)
     assert leads(cluster, "a")
     run(cluster, 1.5)
     assert leads(cluster, "c")
 
 
-def test_an_attempt_that_fails_doubles_the_calm(three):
+def test_an_attempt_that_fails_doubles_the_stabilization_period(three):
     three.crash("c")
     original = three.deliver
     three.deliver = lambda message: None if isinstance(message, TimeoutNow) else original(message)
-    run(three, CALM * 7.5)
+    run(three, STABILIZATION * 7.5)
     started = transfers(three, "a")
-    assert [event.to for event in started] == ["b"] * 3  # after 1, 2 and 4 calm whiles
+    assert [event.to for event in started] == ["b"] * 3  # after 1, 2 and 4 stabilization periods
     assert len([event for event in three.events["a"] if isinstance(event, TransferAbandoned)]) == 3
 
 
@@ -194,7 +194,7 @@ def test_with_the_best_down_the_others_still_elect(three):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_server_of_the_highest_priority_leads_in_the_end(seed):
-    """Servers become unfit and fit, are cut off and come back, in any order."""
+    """Servers become ineligible and eligible, are cut off and come back, in any order."""
     chance = random.Random(seed)
     cluster = with_priorities({"a": 1, "b": 3, "c": 2}, seed=seed)
     for _ in range(25):
@@ -215,12 +215,12 @@ def test_the_server_of_the_highest_priority_leads_in_the_end(seed):
             break
     assert leads(cluster, "b")
     before = len([event for node_id in "abc" for event in transfers(cluster, node_id)])
-    run(cluster, 2 * CALM)
-    assert leads(cluster, "b")  # and goes on leading
+    run(cluster, 2 * STABILIZATION)
+    assert leads(cluster, "b")  # and continues leading
     assert len([event for node_id in "abc" for event in transfers(cluster, node_id)]) == before
 
 
-# Unfit leaders
+# Ineligible leaders
 
 
 @pytest.fixture
@@ -231,7 +231,7 @@ def plain():
     return cluster
 
 
-def test_an_unfit_leader_takes_nothing_and_hands_over_at_once(plain):
+def test_an_ineligible_leader_takes_nothing_and_hands_over_at_once(plain):
     plain.do("a", lambda raft: raft.set_ineligible("its disk is full", plain.now))
     with pytest.raises(LeaderBusy, match="a is the leader but accepts no proposals: its disk is full"):
         plain.propose("a", "one")
@@ -251,7 +251,7 @@ def test_a_new_leader_commits_entries_that_the_full_disk_of_the_old_one_lacks(pl
     assert plain.rafts["a"].log.stable_index < entry.index
 
 
-def test_an_unfit_leader_stays_if_all_others_are_unfit_too(plain):
+def test_an_ineligible_leader_stays_if_all_others_are_ineligible_too(plain):
     for node_id in plain.rafts:
         plain.do(node_id, lambda raft: raft.set_ineligible("its disk is full", plain.now))
     plain.run(2.0)
@@ -263,7 +263,7 @@ def test_an_unfit_leader_stays_if_all_others_are_unfit_too(plain):
     assert leads(plain, "a")
 
 
-def test_an_unfit_leader_begins_no_transfer_while_no_server_answers():
+def test_an_ineligible_leader_begins_no_transfer_while_no_server_answers():
     cluster = Cluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.partition(["a"], ["b", "c"])
@@ -285,7 +285,7 @@ def test_a_server_that_did_not_take_over_is_asked_last(plain):
     assert plain.rafts["a"].best_successor(plain.now, []) == ""
 
 
-def test_a_transfer_ends_at_once_if_its_target_becomes_unfit(plain):
+def test_a_transfer_ends_at_once_if_its_target_becomes_ineligible(plain):
     plain.cut("a", "b")
     plain.do("a", lambda raft: raft.transfer_leadership("b", plain.now))
     plain.heal()
@@ -298,7 +298,7 @@ def test_a_transfer_ends_at_once_if_its_target_becomes_unfit(plain):
         plain.do("a", lambda raft: raft.transfer_leadership("b", plain.now))
 
 
-def test_an_unfit_server_campaigns_last_but_does(plain):
+def test_an_ineligible_server_campaigns_last_but_does(plain):
     for node_id in ("b", "c"):
         plain.rafts[node_id].set_ineligible("its disk is full", plain.now)
     plain.run(0.15)

@@ -90,7 +90,7 @@ def test_a_later_heartbeat_shows_that_entries_were_lost():
     assert progress.lost_what_was_in_flight(round_=6, last_log_index=10, max_bytes=1000, now=0.1, retry_interval=RETRY)
     assert not progress.lost_what_was_in_flight(
         round_=6, last_log_index=10, max_bytes=99, now=0.1, retry_interval=RETRY
-    )  # heartbeats overtake what travels in chunks
+    )  # heartbeats overtake what is sent in chunks
 
 
 def test_a_log_that_reaches_so_far_may_hold_anothers_entries():
@@ -120,7 +120,7 @@ def test_a_probe_keeps_its_next_index_over_a_new_connection():
 def test_one_message_at_a_time_is_timed_and_the_newest_counts_an_eighth():
     progress = Progress(1, now=0.0)
     progress.on_sent(round_=1, now=10.0)
-    progress.on_sent(round_=1, now=10.1)  # a second message of round 1: both answers look alike
+    progress.on_sent(round_=1, now=10.1)  # a second message of round 1: both answers look the same
     progress.on_sent(round_=2, now=10.2)  # the way to the follower is longer than a round
     progress.time_answer(round_=0, now=10.3)  # an answer of an earlier round
     assert progress.round_trip is None

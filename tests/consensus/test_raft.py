@@ -11,7 +11,7 @@ def test_three_empty_servers_form_a_cluster_and_commit():
     leader = cluster.leader
     assert (leader.node_id, leader.current_term, leader.commit_index) == ("a", 1, 1)
     assert leader.configuration.cluster_id == "c" * 32
-    assert leader.configuration.servers["b"].incarnation == "folder-b"
+    assert leader.configuration.servers["b"].incarnation == "directory-b"
     entry = cluster.propose("a", "one", "two")
     assert entry == (2, 1)
     cluster.settle()

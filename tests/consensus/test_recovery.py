@@ -18,7 +18,7 @@ from tests.consensus.messages import acknowledgement
 
 
 def damage(cluster: Cluster, node_id: str, *, keep: int, recovery_id: int = 7, term: int | None = None) -> Raft:
-    """The server restarts from a folder that was cut after `keep`. With `term` it has also lost its hard state."""
+    """The server restarts from a directory that was cut after `keep`. With `term` it has also lost its hard state."""
     disk = cluster.disks[node_id]
     disk.truncate_from(keep + 1)
     if term is not None:

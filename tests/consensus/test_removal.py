@@ -52,7 +52,7 @@ def test_a_server_that_was_away_learns_from_a_voter_that_it_was_removed():
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_server_that_is_added_again_goes_on_with_its_log(restarts):
+def test_a_server_that_is_added_again_continues_with_its_log(restarts):
     """Its log says first that it was added, then that it was removed, and later that it was added again."""
     cluster = cluster_of(*"abc", max_append_entries=1)
     add_host(cluster, "d")
@@ -104,7 +104,7 @@ def test_heartbeats_name_the_incarnation_of_a_server_that_leaves():
     change(cluster, target(*"abc"))
     cluster.run(0.2)
     sent = [each for each in cluster.sent if isinstance(each, AppendEntries) and each.recipient == "d"]
-    assert {each.recipient_incarnation for each in sent} == {"folder-d"}
+    assert {each.recipient_incarnation for each in sent} == {"directory-d"}
 
 
 def test_a_server_that_was_removed_learns_so_though_the_log_no_longer_says_that_it_was_a_member():

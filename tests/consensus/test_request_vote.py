@@ -18,8 +18,8 @@ def three():
 
 
 def request(recipient, *, sender="c", term=9, pre_vote=True, transfer=False, incarnation=None, last_log=(9, 9)):
-    recorded = f"folder-{recipient}" if incarnation is None else incarnation
-    return RequestVote(term, sender, recipient, *last_log, pre_vote, transfer, recorded, f"folder-{sender}")
+    recorded = f"directory-{recipient}" if incarnation is None else incarnation
+    return RequestVote(term, sender, recipient, *last_log, pre_vote, transfer, recorded, f"directory-{sender}")
 
 
 def answer(cluster, message):
@@ -144,9 +144,9 @@ def test_left_overs_of_the_lost_connection_do_not_clear_a_suspicion(three):
 
 def test_a_voter_refuses_a_request_for_another_incarnation(three):
     three.now += 0.6
-    found = answer(three, request("b", pre_vote=False, incarnation="an older folder"))
+    found = answer(three, request("b", pre_vote=False, incarnation="an older directory"))
     assert (found.vote_granted, found.term) == (False, 2)
-    assert "asked incarnation an older folder, this is folder-b" in found.reason
+    assert "asked incarnation an older directory, this is directory-b" in found.reason
 
 
 def test_votes_of_another_incarnation_never_count():
@@ -165,7 +165,7 @@ def test_an_emptied_member_neither_votes_nor_campaigns_again(three):
     three.crash("a")
     three.disks["c"].batches.clear()
     three.disks["c"].hard_state = HardState()
-    three.disks["c"].incarnation = "a new folder"
+    three.disks["c"].incarnation = "a new directory"
     three.restart("c")
     three.run(5)
     assert all(raft.role is not Role.LEADER for raft in three.rafts.values())
@@ -193,7 +193,11 @@ def test_the_first_election_needs_every_first_member():
     cluster.restart("c")
     cluster.run(3)
     configuration = cluster.leader.configuration
-    assert {server.incarnation for server in configuration.servers.values()} == {"folder-a", "folder-b", "folder-c"}
+    assert {server.incarnation for server in configuration.servers.values()} == {
+        "directory-a",
+        "directory-b",
+        "directory-c",
+    }
     assert all(raft.configuration == configuration for raft in cluster.rafts.values())
 
 

@@ -7,10 +7,10 @@ import pytest
 
 from tests.consensus.transcript import Transcript
 
-FOLDER = Path(__file__).parent / "transcripts"
+DIRECTORY = Path(__file__).parent / "transcripts"
 
 
-@pytest.mark.parametrize("path", sorted(FOLDER.glob("*.txt")), ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", sorted(DIRECTORY.glob("*.txt")), ids=lambda path: path.stem)
 def test_a_transcript_answers_as_written(path):
     written = path.read_text()
     answered = Transcript().answer(written)

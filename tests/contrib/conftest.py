@@ -1,4 +1,4 @@
-"""Fixtures of the batteries' tests."""
+"""Fixtures of the contrib apps' tests."""
 
 from tests.contrib.locks import lock_node, one_lock_node
 

@@ -31,8 +31,8 @@ class LiveNode(OneNode):
 
 
 @contextlib.contextmanager
-def lock_tables(vendor, folder):
-    opened = sqlite_database(folder, MODELS) if vendor == "sqlite" else postgresql_database(MODELS)
+def lock_tables(vendor, directory):
+    opened = sqlite_database(directory, MODELS) if vendor == "sqlite" else postgresql_database(MODELS)
     contrib._find_tables.cache_clear()
     with opened:
         yield

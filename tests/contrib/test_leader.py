@@ -26,7 +26,7 @@ def another_leads(name="leader"):
     return api.take(attempt.Wanted(f"leader:{name}", ttl=2, wait=0))
 
 
-def test_the_first_process_that_calls_leads_and_goes_on_leading(standing):
+def test_the_first_process_that_calls_leads_and_continues_leading(standing):
     ran = []
 
     @raftlog.only_on_leader

@@ -197,10 +197,10 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
             raft(*subcommand)
 
 
-# The warden alone
+# The supervisor alone
 
 
-def start_warden(tmp_path, script, *, grace="0.2", group="1"):
+def start_supervisor(tmp_path, script, *, grace="0.2", group="1"):
     read_end, write_end = os.pipe()
     process = subprocess.Popen(
         [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), grace, group, "sh", "-c", script],
@@ -218,9 +218,9 @@ STUBBORN = "trap 'echo term >> {log}' TERM; echo started >> {log}; while true; d
 
 
 @pytest.mark.parametrize("how", ["silent", "gone"])
-def test_the_warden_ends_the_command_where_its_parent_is_stopped_or_dead(tmp_path, how):
+def test_the_supervisor_ends_the_command_where_its_parent_is_stopped_or_dead(tmp_path, how):
     log = tmp_path / "log"
-    process, pipe = start_warden(tmp_path, STUBBORN.format(log=log))
+    process, pipe = start_supervisor(tmp_path, STUBBORN.format(log=log))
     say(pipe, 60)
     wait_until(log.exists)
     if how == "silent":
@@ -233,9 +233,9 @@ def test_the_warden_ends_the_command_where_its_parent_is_stopped_or_dead(tmp_pat
         os.close(pipe)
 
 
-def test_the_warden_ends_the_processes_that_the_command_has_started(tmp_path):
+def test_the_supervisor_ends_the_processes_that_the_command_has_started(tmp_path):
     log = tmp_path / "log"
-    process, pipe = start_warden(tmp_path, f"sleep 600 & echo $! > {log}.new; mv {log}.new {log}")
+    process, pipe = start_supervisor(tmp_path, f"sleep 600 & echo $! > {log}.new; mv {log}.new {log}")
     say(pipe, 60)
     assert process.wait(60) == 0
     os.close(pipe)
@@ -244,15 +244,15 @@ def test_the_warden_ends_the_processes_that_the_command_has_started(tmp_path):
 
 
 @pytest.mark.parametrize(("group", "passed_on"), [("0", []), ("1", ["int"])])
-def test_the_warden_passes_ctrl_c_on_only_to_another_process_group(tmp_path, group, passed_on):
+def test_the_supervisor_passes_ctrl_c_on_only_to_another_process_group(tmp_path, group, passed_on):
     log = tmp_path / "log"
     traps = f"trap 'echo int >> {log}' INT; trap 'echo hup >> {log}' HUP; trap exit TERM"
     with running.Signals():  # a shell cannot trap a signal that this process ignores
-        process, pipe = start_warden(tmp_path, f"{traps}; : > {log}; while true; do sleep 0.02; done", group=group)
+        process, pipe = start_supervisor(tmp_path, f"{traps}; : > {log}; while true; do sleep 0.02; done", group=group)
     say(pipe, 60)
     wait_until(log.exists)
     process.send_signal(signal.SIGHUP)
-    wait_until(log.read_text)  # the warden has its handlers now
+    wait_until(log.read_text)  # the supervisor has its handlers now
     process.send_signal(signal.SIGINT)
     process.terminate()
     process.wait(60)

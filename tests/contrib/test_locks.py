@@ -274,7 +274,7 @@ def test_a_lock_without_a_node_fails_when_its_wait_is_over(lock_node):
         assert refusals == []
 
 
-def test_an_error_that_waiting_cannot_mend_is_raised_at_once(lock_node):
+def test_an_error_that_waiting_cannot_fix_is_raised_at_once(lock_node):
     lock_node.refuse = lambda payloads: "NodeDiverged"
     with pytest.raises(NodeDiverged):
         hold(wait=5)

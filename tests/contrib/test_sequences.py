@@ -80,7 +80,7 @@ def test_a_command_draws_by_its_context(database, monkeypatch):
         sequences.next_number("invoice")
 
 
-def test_a_sequence_begins_anew_with_its_period(database):
+def test_a_sequence_starts_over_with_its_period(database):
     old, new = NEW_YEAR
     assert [allocate(restart="year", at=at) for at in (old, old, new, old)] == [1, 2, 1, 3]
     assert [allocate(restart="month", at=at) for at in (old, new, new)] == [1, 1, 2]
@@ -128,7 +128,7 @@ def test_a_field_keeps_a_number_that_was_not_rolled_back(database):
     assert field.pre_save(invoice, add=True) == 1
 
 
-def test_fields_can_stand_in_migrations():
+def test_fields_can_be_used_in_migrations():
     for name, is_unique in (("number", True), ("of_year", False)):
         field = Invoice._meta.get_field(name)
         _, path, args, kwargs = field.deconstruct()

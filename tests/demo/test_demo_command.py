@@ -39,7 +39,7 @@ def test_any_minority_may_be_killed(nodes, kill):
     demo.refuse_impossible(nodes, kill, 10)
 
 
-def test_a_folder_in_use_is_refused(tmp_path):
+def test_a_directory_in_use_is_refused(tmp_path):
     assert demo.make_directory(tmp_path / "new").is_dir()
     (tmp_path / "file").touch()
     with pytest.raises(CommandError, match="not empty"):

@@ -48,9 +48,9 @@ def test_a_killed_leader_costs_no_acknowledged_command(tmp_path):
 
 
 def test_an_interrupted_demo_leaves_no_process_behind(tmp_path):
-    folder = tmp_path / "demo"
+    directory = tmp_path / "demo"
     with subprocess.Popen(
-        demo("--commands", "100000000", "--dir", str(folder)),
+        demo("--commands", "100000000", "--dir", str(directory)),
         cwd=ROOT, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # a shell's background jobs ignore SIGINT
     ) as process:  # fmt: skip
@@ -70,8 +70,8 @@ def test_an_interrupted_demo_leaves_no_process_behind(tmp_path):
         clock.sleep(0.05)
 
 
-def processes_of(folder):
-    """Pids of this user's processes whose environment names `folder`: the nodes of the demo there."""
+def processes_of(directory):
+    """Pids of this user's processes whose environment names `directory`: the nodes of the demo there."""
     found = []
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal() and int(entry.name) != os.getpid():
@@ -79,6 +79,6 @@ def processes_of(folder):
                 environment = (entry / "environ").read_bytes()
             except OSError:  # the process has ended, or belongs to another user
                 continue
-            if f"RAFTLOG_DATA_DIR={folder}".encode() in environment:
+            if f"RAFTLOG_DATA_DIR={directory}".encode() in environment:
                 found.append(int(entry.name))
     return found

@@ -51,7 +51,7 @@ def test_entries_arrive_late_and_heartbeats_at_once(gate):
     assert gate.held == ()
 
 
-def test_entries_that_are_sent_again_travel_once(gate):
+def test_entries_that_are_sent_again_arrive_once(gate):
     gate.pass_on([append(1, 2)])
     gate.pass_on([append(1, 3)])
     assert [(each.first, each.last) for each in gate.held] == [(1, 2), (3, 3)]
@@ -67,7 +67,7 @@ def test_a_peer_that_lacks_entries_gets_them_again(gate):
     assert later(gate) == [append(1, 2)]
 
 
-def test_the_news_of_a_commit_arrives_late_and_the_heartbeat_goes_on_without_it(gate):
+def test_the_news_of_a_commit_arrives_late_and_the_heartbeat_continues_without_it(gate):
     gate.pass_on([append(5, commit=3)])
     assert gate.pass_on([append(5, commit=4)]) == [append(5, commit=3)]
     assert [each.kind for each in gate.held] == ["committed"]
@@ -83,7 +83,7 @@ def test_the_news_that_a_disk_has_an_entry_arrives_late(gate):
 
 
 def test_a_refusal_is_as_late_as_a_vote(gate):
-    """If it came first, the candidate would ask anew, before its votes are there."""
+    """If it came first, the candidate would ask again before its votes are there."""
     gate.pass_on([vote(pre_vote=False, granted=False)])
     assert [each.kind for each in gate.held] == ["no"]
 
@@ -95,7 +95,7 @@ def test_votes_arrive_late_and_once_but_questions_before_an_election_at_once(gat
     assert later(gate, 0.5) == [vote(pre_vote=False)]
 
 
-def test_a_long_message_travels_in_pieces_that_are_messages_too(gate):
+def test_a_long_message_is_sent_in_pieces_that_are_messages_too(gate):
     gate.pass_on([append(1, 2 * PIECE + 1)])
     assert later(gate) == [append(1, PIECE)]
     assert later(gate) == [append(1 + PIECE, PIECE), append(1 + 2 * PIECE, 1)]

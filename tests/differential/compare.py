@@ -1,8 +1,9 @@
 """How two sides of the differential test differ: in what a step gave, and in what their databases hold.
 
-Between the hosts of a cluster nothing may differ. Between Django's own backend and raftlog's three things do: automatic
-keys, readings of the clock, and what comes by chance. Columns of the latter two have names that begin with `now` and
-`any`. A row's key is left out, and a reference to one is replaced by the values of the row that it refers to.
+Between the hosts of a cluster nothing may differ. Between Django's own backend and raftlog's three things do:
+auto-increment keys, readings of the clock, and what comes by chance. Columns of the latter two have names that begin
+with `now` and `any`. A row's key is left out, and a reference to one is replaced by the values of the row that it
+refers to.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ MAX_SHOWN: Final = 6
 def outcomes(stock: list[Any], other: list[Any]) -> str:
     """The difference between two lists of notes, or "" if there is none."""
     for mine, theirs in zip(stock, other, strict=False):
-        if not is_alike(mine, theirs):
+        if not is_identical(mine, theirs):
             return f"stock gave {shown(mine)}\nraftlog gave {shown(theirs)}"
     if len(stock) != len(other):
         return (
@@ -34,7 +35,7 @@ def outcomes(stock: list[Any], other: list[Any]) -> str:
     return ""
 
 
-def is_alike(mine: Any, theirs: Any) -> bool:
+def is_identical(mine: Any, theirs: Any) -> bool:
     if isinstance(mine, Exception):
         return type(mine).__name__ in [
             base.__name__ for base in type(theirs).__mro__

@@ -23,9 +23,9 @@ class Table:
 
     columns: list[str]
     rows: list[tuple[Any, ...]]
-    # The column with automatic keys, or "" if there is none.
+    # The column with auto-increment keys, or "" if there is none.
     key: str = ""
-    # Column -> the table to whose automatic keys it refers.
+    # Column -> the table to whose auto-increment keys it refers.
     references: dict[str, str] = field(default_factory=dict)
 
 

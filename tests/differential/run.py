@@ -28,10 +28,10 @@ MEMORY = Path("/dev/shm")
 class Sides:
     """Fresh databases of all sides."""
 
-    def __init__(self, engine: str, folder: Path) -> None:
+    def __init__(self, engine: str, directory: Path) -> None:
         self._picture: Callable[[Any], Picture] = of_sqlite if engine == "sqlite3" else of_postgresql
-        self.stock = Stock(engine, folder)
-        self.raftlog = Raftlog(engine, folder)
+        self.stock = Stock(engine, directory)
+        self.raftlog = Raftlog(engine, directory)
 
     def run(self, step: Step) -> tuple[str, str]:
         """Run a step on both sides. Returns kind and words of the difference, or "" and "" if there is none."""
@@ -66,15 +66,15 @@ class Sides:
 
 @contextmanager
 def fresh(engine: str) -> Iterator[Sides]:
-    folder = Path(tempfile.mkdtemp(prefix="differential-", dir=MEMORY if MEMORY.is_dir() else None))
+    directory = Path(tempfile.mkdtemp(prefix="differential-", dir=MEMORY if MEMORY.is_dir() else None))
     try:
-        sides = Sides(engine, folder)
+        sides = Sides(engine, directory)
         try:
             yield sides
         finally:
             sides.close()
     finally:
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
 def run_seed(engine: str, seed: int) -> Difference | None:

@@ -124,10 +124,10 @@ def row(instance: models.Model) -> dict[str, Any]:
 class Stock(Side):
     """Django's own backend."""
 
-    def __init__(self, engine: str, folder: Path) -> None:
+    def __init__(self, engine: str, directory: Path) -> None:
         self.engine = engine
         if engine == "sqlite3":
-            database = {"NAME": str(folder / "stock.sqlite3"), "OPTIONS": OPTIONS}
+            database = {"NAME": str(directory / "stock.sqlite3"), "OPTIONS": OPTIONS}
         else:
             database = postgresql.settings(HOSTS)
         database["ENGINE"] = f"django.db.backends.{engine}"
@@ -152,9 +152,9 @@ class Stock(Side):
 class Raftlog(Side):
     """Two hosts of one cluster."""
 
-    def __init__(self, engine: str, folder: Path) -> None:
+    def __init__(self, engine: str, directory: Path) -> None:
         self.engine = engine
-        made = sqlite_cluster.Cluster(folder, HOSTS, **OPTIONS) if engine == "sqlite3" else postgresql.Cluster(HOSTS)
+        made = sqlite_cluster.Cluster(directory, HOSTS, **OPTIONS) if engine == "sqlite3" else postgresql.Cluster(HOSTS)
         self.cluster = made
         super().__init__([host.name for host in made.hosts])
         for raw in self.raw() if engine == "postgresql" else []:

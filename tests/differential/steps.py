@@ -47,8 +47,8 @@ NAMES: Final[dict[str, Any]] = {
 class Step:
     """`kind` is "migrate" (with operations as children), "operation", "unmigrate", "atomic", "attempt" or "code".
 
-    "unmigrate" undoes the last migration. "attempt" is an atomic() block that notes its exception, and goes on. `host`
-    is the number of the host on which the step runs.
+    "unmigrate" undoes the last migration. "attempt" is an atomic() block that notes its exception, and continues.
+    `host` is the number of the host on which the step runs.
     """
 
     kind: str

@@ -69,9 +69,9 @@ def main() -> int:
     parser.add_argument("--source", type=Path, help="unpacked source distribution (default: fetched with pip)")
     options = parser.parse_args()
     apps = options.apps.split(",") if options.apps else PROCESS_APPS if options.log == "processes" else APPS
-    with tempfile.TemporaryDirectory(prefix="django_suite") as folder:
-        source = options.source or fetch(f"django=={django.get_version()}", Path(folder))
-        return finish(compare_all([suite(app, source) for app in apps], options, Path(folder), DIFFERS))
+    with tempfile.TemporaryDirectory(prefix="django_suite") as directory:
+        source = options.source or fetch(f"django=={django.get_version()}", Path(directory))
+        return finish(compare_all([suite(app, source) for app in apps], options, Path(directory), DIFFERS))
 
 
 def suite(app: str, source: Path) -> Suite:

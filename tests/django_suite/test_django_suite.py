@@ -33,7 +33,7 @@ def suite(module, *arguments):
     return json.loads(done.stdout), done.returncode
 
 
-def assert_alike(report, code):
+def assert_identical(report, code):
     assert report["differences"] == []
     assert report["unequal"] == []
     assert report["equal"]
@@ -43,26 +43,26 @@ def assert_alike(report, code):
     assert code == 0
 
 
-def test_djangos_tests_end_alike_through_three_nodes_in_one_process(source):
-    assert_alike(*suite("django_suite", "--source", source, "--apps", "transactions"))
+def test_djangos_tests_have_the_same_results_through_three_nodes_in_one_process(source):
+    assert_identical(*suite("django_suite", "--source", source, "--apps", "transactions"))
 
 
-def test_djangos_tests_end_alike_through_three_processes(source):
-    assert_alike(*suite("django_suite", "--source", source, "--apps", "get_or_create", "--processes"))
+def test_djangos_tests_have_the_same_results_through_three_processes(source):
+    assert_identical(*suite("django_suite", "--source", source, "--apps", "get_or_create", "--processes"))
 
 
-def test_djangos_tests_end_alike_on_postgresql(source, monkeypatch):
+def test_djangos_tests_have_the_same_results_on_postgresql(source, monkeypatch):
     monkeypatch.setenv("PGUSER", services.postgresql("public")["USER"])
-    assert_alike(*suite("django_suite", "--source", source, "--apps", "custom_pk", "--engine", "postgresql"))
+    assert_identical(*suite("django_suite", "--source", source, "--apps", "custom_pk", "--engine", "postgresql"))
 
 
-def test_the_tests_of_a_third_party_app_end_alike():
-    assert_alike(*suite("third_party_suites", "reversion", "--tests", "test_middleware.py"))
+def test_the_tests_of_a_third_party_app_have_the_same_results():
+    assert_identical(*suite("third_party_suites", "reversion", "--tests", "test_middleware.py"))
 
 
 def test_a_test_that_ends_otherwise_is_a_difference_and_so_is_one_that_did_not_run():
     report = {"ran": 0, "passed": 0, "differences": [], "expected_differences": [], "unequal": [], "equal": True}
-    report |= {"entries": 0, "rows": 0, "comparisons": 0, "failing_alike": {}}
+    report |= {"entries": 0, "rows": 0, "comparisons": 0, "failing_identically": {}}
     counts = {"entries": 2, "rows": 3, "comparisons": 1, "unequal": ["node b differs"]}
     stock = {"outcomes": {"same": "failed: A: 1", "lost": "passed", "broken": "passed", "known": "passed"}}
     ours = {"outcomes": {"same": "failed: B: 2", "broken": "error: E: 3", "known": "skipped"}, **counts}
@@ -71,7 +71,7 @@ def test_a_test_that_ends_otherwise_is_a_difference_and_so_is_one_that_did_not_r
     assert report["expected_differences"] == [
         {"test": "known", "stock": "passed", "ours": "skipped", "reason": "documented"}
     ]
-    assert report["failing_alike"] == {"same": "failed: B: 2"}
+    assert report["failing_identically"] == {"same": "failed: B: 2"}
     assert not report["equal"]
     assert (report["ran"], report["passed"], report["entries"], report["rows"]) == (3, 0, 2, 3)
 

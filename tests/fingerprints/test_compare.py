@@ -149,7 +149,7 @@ def test_a_late_host_takes_a_snapshot_if_the_majority_has_forgotten_the_result(m
     assert (watch._snapshot_wanted is not None) == takes_snapshot
 
 
-def test_a_peer_that_was_healed_is_alike_again(monkeypatch):
+def test_a_peer_that_was_healed_is_in_sync_again(monkeypatch):
     peers = {"b": (B, {}), "c": (A, {})}
     comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
     comparison.compare()
@@ -166,14 +166,14 @@ def test_a_peer_that_was_healed_is_alike_again(monkeypatch):
     }
 
 
-def test_a_node_that_had_diverged_before_a_restart_withdraws_at_once():
+def test_a_node_that_had_diverged_before_a_restart_stops_serving_at_once():
     machine = types.SimpleNamespace(watch=Watch(History(1, A), "from before"), fingerprint_since=0, alias="default")
     service = Service("abc")
     Comparison(service, machine, None, None, None)
     assert service.not_serving == ["from before"]
 
 
-def test_a_single_voter_reports_a_table_changed_by_hand_and_goes_on(monkeypatch):
+def test_a_single_voter_reports_a_table_changed_by_hand_and_continues(monkeypatch):
     comparison, reported = made("a", {}, monkeypatch=monkeypatch)
     comparison.handle_edit("shop_order", 11)
     assert comparison._service.not_serving == []

@@ -1,6 +1,6 @@
 """Rows that differ between two databases are found at any index.
 
-An entry that this database refuses is held: it waits until the majority's verdict is known.
+An entry that this database refuses is held: it waits until the majority's result is known.
 """
 
 import sqlite3

@@ -5,7 +5,7 @@ step it ended. Compared before each teardown: the notifications that each sessio
 those of the other hosts and of the control. After each spec, every host must accept a write, and `raft digest` must
 pass. Notices are recorded, and do not count.
 
-On both sides alike, a block with BEGIN, COMMIT or the like is sent one statement at a time, each permutation gets new
+On both sides, a block with BEGIN, COMMIT or the like is sent one statement at a time, each permutation gets new
 connections, and the setup's statements on roles go straight to each server. A value that differs between two runs of
 the control (a pid, an xid) does not count. A permutation that differs is run again with a pause after each step until
 all hosts have caught up. If it then agrees, it is marked "stale".
@@ -36,26 +36,26 @@ def run_spec(spec, options, stock, cluster):
             if options.only and number not in options.only:
                 continue
             runs.append(
-                {"number": number, "order": " ".join(name for name, _ in order), "verdict": "broken", "differences": []}
+                {"number": number, "order": " ".join(name for name, _ in order), "outcome": "broken", "differences": []}
             )
-            verdicts = [each["verdict"] for each in runs]
-            runs[-1].update(judge(spec, order, stock, cluster, may_repeat=verdicts.count("differs") < options.repeats))
-            if runs[-1].get("raftlog", {}).get("setup") or ("hangs" in verdicts and runs[-1]["verdict"] == "hangs"):
+            outcomes = [each["outcome"] for each in runs]
+            runs[-1].update(judge(spec, order, stock, cluster, may_repeat=outcomes.count("differs") < options.repeats))
+            if runs[-1].get("raftlog", {}).get("setup") or ("hangs" in outcomes and runs[-1]["outcome"] == "hangs"):
                 break
         cluster.check()
     except (Broken, psycopg.Error) as error:
         broken = {"error": str(error), "logs": {host: cluster.hosts[host].output() for host in "abc"}}
         stock.start_over()
         cluster.start_over()
-    verdict = "broken" if broken else min((each["verdict"] for each in runs), key=WORST_FIRST.index)
-    return {"verdict": verdict, "broken": broken, "permutations": runs}
+    outcome = "broken" if broken else min((each["outcome"] for each in runs), key=WORST_FIRST.index)
+    return {"outcome": outcome, "broken": broken, "permutations": runs}
 
 
 def main():
     parser = argparse.ArgumentParser(
         "python -m tests.isolation", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--specs", type=Path, help="the folder of the .spec files (default: from apt-get source)")
+    parser.add_argument("--specs", type=Path, help="the directory of the .spec files (default: from apt-get source)")
     parser.add_argument("names", nargs="*", help="only these specs")
     parser.add_argument(
         "--json",
@@ -72,9 +72,9 @@ def main():
     parser.add_argument("--seed", default="4")
     options = parser.parse_intermixed_args()
     with tempfile.TemporaryDirectory() as directory:
-        folder = options.specs or fetch(Path(directory))
+        source = options.specs or fetch(Path(directory))
         specs = [
-            parse(path) for path in [folder / f"{name}.spec" for name in options.names] or sorted(folder.glob("*.spec"))
+            parse(path) for path in [source / f"{name}.spec" for name in options.names] or sorted(source.glob("*.spec"))
         ]
     results = {}
     with Side(False) as stock, Side(True, options.one_host) as cluster:
@@ -82,9 +82,9 @@ def main():
             began = time.monotonic()
             result = results[spec.name] = run_spec(spec, options, stock, cluster)
             runs = result["permutations"]
-            agreeing = sum(each["verdict"] == "agrees" for each in runs)
+            agreeing = sum(each["outcome"] == "agrees" for each in runs)
             print(
-                f"{result['verdict']:10} {spec.name}: {agreeing} of {len(runs)} permutations agree, "
+                f"{result['outcome']:10} {spec.name}: {agreeing} of {len(runs)} permutations agree, "
                 f"{time.monotonic() - began:.0f} s"
             )
             for run in [each for each in runs if each["differences"]][:2]:
@@ -94,13 +94,13 @@ def main():
                 print(f"           {result['broken']['error'][:600]}")
             if options.json:
                 options.json.write_text(json.dumps(results))
-    verdicts = [each["verdict"] for each in results.values()]
-    print(", ".join(f"{verdict}: {verdicts.count(verdict)}" for verdict in WORST_FIRST if verdict in verdicts))
-    print(f"{verdicts.count('agrees')} of {len(verdicts)} specs agree")
+    outcomes = [each["outcome"] for each in results.values()]
+    print(", ".join(f"{outcome}: {outcomes.count(outcome)}" for outcome in WORST_FIRST if outcome in outcomes))
+    print(f"{outcomes.count('agrees')} of {len(outcomes)} specs agree")
     expected = {name: EXPECTED[name][0] if name in EXPECTED else "agrees" for name in results}
-    surprises = [name for name, result in results.items() if result["verdict"] != expected[name]]
+    surprises = [name for name, result in results.items() if result["outcome"] != expected[name]]
     for name in surprises:
-        print(f"{name}: {results[name]['verdict']}, but tests/isolation/expected.py has: {expected[name]}")
+        print(f"{name}: {results[name]['outcome']}, but tests/isolation/expected.py has: {expected[name]}")
     return int(bool(surprises) or not results)
 
 

@@ -56,9 +56,9 @@ def differences(control, played, unstable=()):
 def judge(spec, order, stock, cluster, may_repeat):
     control = stock.play(spec, order)
     if control.get("setup") or any(step["ended"] is None for step in control["steps"]):
-        return {"verdict": "no control", "stock": control, "differences": []}
+        return {"outcome": "no control", "stock": control, "differences": []}
     played = cluster.play(spec, order, control)
-    found = {"verdict": "agrees", "stock": control, "raftlog": played, "differences": differences(control, played)}
+    found = {"outcome": "agrees", "stock": control, "raftlog": played, "differences": differences(control, played)}
     unstable = set()
     if any(each["kind"] in ("rows", "table") for each in found["differences"]):
         unstable = {(each["at"], each["kind"]) for each in differences(control, stock.play(spec, order))}
@@ -66,12 +66,12 @@ def judge(spec, order, stock, cluster, may_repeat):
     if found["differences"]:
         errors = [played.get("setup"), *(step.get("error") for step in played["steps"]), played["teardown"]]
         if any(step["ended"] is None for step in played["steps"]):
-            found["verdict"] = "hangs"
+            found["outcome"] = "hangs"
         elif any(error and error["class"] == "NotReplicable" for error in errors):
-            found["verdict"] = "refused"
+            found["outcome"] = "refused"
         else:
-            found["verdict"] = "differs"
+            found["outcome"] = "differs"
             if may_repeat:
                 found["settled"] = differences(control, cluster.play(spec, order, control, is_settled=True), unstable)
-                found["verdict"] = "differs" if found["settled"] else "stale"
+                found["outcome"] = "differs" if found["settled"] else "stale"
     return found

@@ -1,4 +1,4 @@
-"""The specs that do not agree, each with its verdict and the reason. A run fails if any spec has another verdict."""
+"""The specs that do not agree, each with its outcome and the reason. A run fails if any spec has another outcome."""
 
 EXPECTED: dict[str, tuple[str, str]] = {
     **dict.fromkeys(

@@ -83,7 +83,7 @@ def texts(sql):
 
 
 def fetch(directory):
-    """Download Debian's source package, and return the folder of its specs. The system's lists stay as they are."""
+    """Download Debian's source package, and return the directory of its specs. The system's lists stay as they are."""
     for name in ("sources", "lists/partial", "specs"):
         (directory / name).mkdir(parents=True)
     for path in [*Path("/etc/apt").glob("sources.list"), *Path("/etc/apt/sources.list.d").glob("debian.*")]:
@@ -98,7 +98,7 @@ def fetch(directory):
         if subprocess.run(command, cwd=directory, check=False).returncode == 0:
             break
     else:
-        raise SystemExit(f"apt-get source {PACKAGE} failed. Give the folder of the specs with --specs")
+        raise SystemExit(f"apt-get source {PACKAGE} failed. Give the directory of the specs with --specs")
     with tarfile.open(next(directory.glob("*.orig.tar.bz2")), "r|bz2") as archive:
         for member in archive:
             if "/src/test/isolation/specs/" in member.name and member.isfile():

@@ -82,8 +82,8 @@ def test_backups_by_cron_are_made_by_the_leader_alone(settings_of, monkeypatch):
     assert json.loads(output) == {"done": False, "node_id": "a"}
 
 
-def folder_of(node_id, path, last_index):
-    """Make the folder of a member of a cluster of five. Its log ends at `last_index`."""
+def directory_of(node_id, path, last_index):
+    """Make the directory of a member of a cluster of five. Its log ends at `last_index`."""
     members = {name: Server(f"ws://127.0.0.1:{number}", name * 32) for number, name in enumerate("abcde", 1)}
     payload = encode_configuration(Configuration("c" * 32, members, tuple(members)))
     storage = open_storage(path, node_id=node_id, cluster="raftlog", new_incarnation=node_id * 32)
@@ -100,8 +100,8 @@ def test_recover_chooses_the_survivor_with_the_newest_log(tmp_path):
         address = f"ws://127.0.0.1:{'abcde'.index(node_id) + 1}"
         return override_settings(RAFTLOG={"NODE_ID": node_id, "ADDRESS": address, "DATA_DIR": tmp_path / node_id})
 
-    folder_of("a", tmp_path / "a", 9)
-    folder_of("b", tmp_path / "b", 7)
+    directory_of("a", tmp_path / "a", 9)
+    directory_of("b", tmp_path / "b", 7)
     for name in "ab":
         with settings(name):
             (tmp_path / f"{name}.json").write_text(raft("recover", "--report")[1])
@@ -134,7 +134,7 @@ def test_a_member_that_is_there_at_a_new_address_is_not_taken_for_lost(tmp_path,
         return NodeStatus(node_id="c", cluster_id="c" * 32)
 
     monkeypatch.setattr(recover, "fetch_status", fetch_status)
-    folder_of("a", tmp_path / "a", 9)
+    directory_of("a", tmp_path / "a", 9)
     keys = {"NODE_ID": "a", "DATA_DIR": tmp_path / "a", "MEMBERS": members}
     with (
         override_settings(RAFTLOG=keys),

@@ -46,7 +46,7 @@ def test_values_are_shown_for_people():
     ]
 
 
-def test_brackets_in_a_table_are_no_markup():
+def test_brackets_in_a_table_are_not_markup():
     stream = io.StringIO()
     Output(stream).show(table(["error"], [["no file [/srv/a] in list[int]"]]))
     assert stream.getvalue().splitlines()[1] == "no file [/srv/a] in list[int]"

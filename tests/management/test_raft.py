@@ -130,10 +130,10 @@ def test_the_exit_code_of_the_node_is_that_of_run(monkeypatch, started):
 @override_settings(RAFTLOG=LOG_ONLY)
 def test_an_error_at_the_start_is_printed(monkeypatch, started):
     def run_node(*args, **options):
-        raise DirectoryInUse("the folder is used by process 17")
+        raise DirectoryInUse("the directory is used by process 17")
 
     monkeypatch.setattr(run, "run_node", run_node)
-    with pytest.raises(CommandError, match="the folder is used by process 17"):
+    with pytest.raises(CommandError, match="the directory is used by process 17"):
         raft("run")
 
 
@@ -253,7 +253,7 @@ def settings(tmp_path):
     return conf.load_settings({"NODE_ID": "a", "MEMBERS": MEMBERS, "DATA_DIR": tmp_path / "raft"})
 
 
-def test_a_folder_that_can_be_made_is_fine_and_a_file_in_its_place_is_not(settings, tmp_path):
+def test_a_directory_that_can_be_made_is_fine_and_a_file_in_its_place_is_not(settings, tmp_path):
     assert check.directory_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be created")
     (tmp_path / "raft").write_text("")
     assert check.directory_row(settings)[1] == "failed"

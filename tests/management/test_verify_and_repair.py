@@ -24,8 +24,8 @@ from tests.storage.helpers import batch, opened
 
 
 @pytest.fixture
-def folder(tmp_path, settings):
-    """The folder of node a in a cluster of three. Its node does not run."""
+def directory(tmp_path, settings):
+    """The directory of node a in a cluster of three. Its node does not run."""
     directory = tmp_path / "raft"
     storage = opened(directory, node_id="a", segment_bytes=1 << 14)
     for index in range(1, 201, 10):
@@ -50,72 +50,72 @@ def flip(path, at):
         file.write(bytes([byte ^ 0x10]))
 
 
-def names(folder):
-    return sorted(path.name for path in folder.glob("*.segment"))
+def names(directory):
+    return sorted(path.name for path in directory.glob("*.segment"))
 
 
-def test_verify_says_that_all_is_whole(folder):
+def test_verify_says_that_all_is_whole(directory):
     code, output = raft("verify")
     assert code == 0
     assert "200 entries" in output
     assert "all intact" in output
 
 
-def test_verify_names_file_offset_and_entries(folder):
-    flip(folder / names(folder)[1], IN_FIRST_BATCH)
+def test_verify_names_file_offset_and_entries(directory):
+    flip(directory / names(directory)[1], IN_FIRST_BATCH)
     code, output = raft("verify")
     assert code == 1
-    assert names(folder)[1] in output
+    assert names(directory)[1] in output
     assert "raft repair" in output
     code, output = raft("verify", "--json")
     report = json.loads(output)
     assert (code, report["ok"]) == (1, False)
     (finding,) = report["findings"]
-    assert (finding["path"], finding["offset"]) == (str(folder / names(folder)[1]), 512)
+    assert (finding["path"], finding["offset"]) == (str(directory / names(directory)[1]), 512)
 
 
-def test_verify_works_beside_the_owner_and_on_a_copy(folder, tmp_path):
-    storage = opened(folder, node_id="a")
+def test_verify_works_beside_the_owner_and_on_a_copy(directory, tmp_path):
+    storage = opened(directory, node_id="a")
     assert raft("verify")[0] == 0
     storage.close()
     copy = tmp_path / "copy"
     copy.mkdir()
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         (copy / path.name).write_bytes(path.read_bytes())
     flip(copy / "hard_state", IN_SECOND_SLOT)
     assert raft("verify", "--data-dir", os.fspath(copy))[0] == 1
     assert raft("verify")[0] == 0
 
 
-def test_verify_of_no_log_has_an_exit_code_of_its_own(folder, tmp_path):
+def test_verify_of_no_log_has_an_exit_code_of_its_own(directory, tmp_path):
     assert raft("verify", "--data-dir", str(tmp_path / "none"))[0] == 2
     (tmp_path / "empty").mkdir()
     assert raft("verify", "--data-dir", str(tmp_path / "empty"))[0] == 2
 
 
-def test_repair_without_execute_changes_nothing(folder):
-    flip(folder / names(folder)[1], IN_FIRST_BATCH)
-    before = {path.name: path.read_bytes() for path in folder.iterdir() if path.name != "lock"}
+def test_repair_without_execute_changes_nothing(directory):
+    flip(directory / names(directory)[1], IN_FIRST_BATCH)
+    before = {path.name: path.read_bytes() for path in directory.iterdir() if path.name != "lock"}
     code, output = raft("repair", "--timeout", "0.1")
     assert code == 1
-    lost_from = parse_segment_name(names(folder)[1])[1]
+    lost_from = parse_segment_name(names(directory)[1])[1]
     assert f"entries {lost_from}-200" in output
     assert "No leader is reachable" in output
     assert "--execute" in output
-    assert {path.name: path.read_bytes() for path in folder.iterdir() if path.name != "lock"} == before
+    assert {path.name: path.read_bytes() for path in directory.iterdir() if path.name != "lock"} == before
 
 
-def test_repair_cuts_the_log_and_keeps_the_damaged_file(folder):
-    damaged_name = names(folder)[1]
+def test_repair_cuts_the_log_and_keeps_the_damaged_file(directory):
+    damaged_name = names(directory)[1]
     lost_from = parse_segment_name(damaged_name)[1]
-    flip(folder / damaged_name, IN_FIRST_BATCH)
-    damaged = (folder / damaged_name).read_bytes()
+    flip(directory / damaged_name, IN_FIRST_BATCH)
+    damaged = (directory / damaged_name).read_bytes()
     code, output = raft("repair", "--execute", "--noinput", "--json")
     report = json.loads(output)
     assert (code, report["done"], report["cut_from"], report["promised_index"]) == (0, True, lost_from, 200)
     with open(os.path.join(report["aside"], damaged_name), "rb") as file:
         assert file.read() == damaged
-    storage = opened(folder, node_id="a")
+    storage = opened(directory, node_id="a")
     assert storage.log.last_index == lost_from - 1
     assert storage.hard_state.load().recovery_id
     storage.close()
@@ -126,45 +126,45 @@ def test_repair_cuts_the_log_and_keeps_the_damaged_file(folder):
     assert "It will fetch them when you start it" in output
 
 
-def test_repair_begins_a_missing_log_anew(folder):
-    for name in names(folder):
-        (folder / name).unlink()
+def test_repair_recreates_a_missing_log(directory):
+    for name in names(directory):
+        (directory / name).unlink()
     code, output = raft("repair", "--timeout", "0.1")
     assert code == 1
     assert "Lost here: the whole log from entry 1," in output
     assert raft("repair", "--execute", "--noinput")[0] == 0
-    storage = opened(folder, node_id="a")
+    storage = opened(directory, node_id="a")
     assert (storage.log.last_index, bool(storage.hard_state.load().recovery_id)) == (0, True)
     storage.close()
 
 
-def test_repair_mends_a_damaged_term_and_vote(folder):
-    flip(folder / "hard_state", IN_FIRST_SLOT)
+def test_repair_fixes_a_damaged_term_and_vote(directory):
+    flip(directory / "hard_state", IN_FIRST_SLOT)
     code, output = raft("repair", "--timeout", "0.1")
     assert code == 1
     assert "possibly a vote" in output
     assert raft("repair", "--execute", "--noinput")[0] == 0
-    storage = opened(folder, node_id="a")
+    storage = opened(directory, node_id="a")
     assert storage.hard_state.load().current_term == 3
     assert storage.log.last_index == 200
     storage.close()
 
 
-def test_repair_asks_first(folder, monkeypatch):
-    flip(folder / "hard_state", IN_FIRST_SLOT)
+def test_repair_asks_first(directory, monkeypatch):
+    flip(directory / "hard_state", IN_FIRST_SLOT)
     monkeypatch.setattr("builtins.input", lambda prompt: "no")
     with pytest.raises(CommandError, match="nothing was changed"):
         raft("repair", "--execute")
     assert raft("verify")[0] == 1
 
 
-def test_repair_names_a_way_out_if_it_cannot_mend_the_log(folder, settings):
-    flip(folder / "metadata", 60)
+def test_repair_names_a_way_out_if_it_cannot_fix_the_log(directory, settings):
+    flip(directory / "metadata", 60)
     code, output = raft("repair", "--execute", "--noinput")
     assert code == 2
     assert "raft replace" in output
-    flip(folder / "metadata", 60)  # the metadata is whole again
-    flip(folder / names(folder)[0], IN_FIRST_BATCH)
+    flip(directory / "metadata", 60)  # the metadata is whole again
+    flip(directory / names(directory)[0], IN_FIRST_BATCH)
     with override_settings(RAFTLOG={**settings.RAFTLOG, "MEMBERS": {"a": MEMBERS["a"]}}):
         code, output = raft("repair", "--execute", "--noinput")
     assert code == 2
@@ -187,8 +187,8 @@ def test_repair_goes_by_the_members_that_the_log_names(tmp_path, settings):
     assert raft("repair", "--timeout", "0.1")[0] == 1
 
 
-def test_repair_refuses_a_folder_in_use(folder):
-    storage = opened(folder, node_id="a")
+def test_repair_refuses_a_directory_in_use(directory):
+    storage = opened(directory, node_id="a")
     with pytest.raises(CommandError, match="Stop it first"):
         raft("repair")
     storage.close()
@@ -209,6 +209,6 @@ def test_database_check_finds_a_broken_reference(tmp_path, monkeypatch, name):
     assert problems == ["foreign_key_check: row 1 of b refers to a missing row of a"]
 
 
-def test_from_peers_is_refused_without_database(folder):
+def test_from_peers_is_refused_without_database(directory):
     with pytest.raises(CommandError, match="--from-peers requires --database"):
         raft("repair", "--from-peers")

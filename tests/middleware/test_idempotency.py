@@ -214,7 +214,7 @@ def test_each_user_has_keys_of_their_own():
     assert not is_replayed(post(headers={"Authorization": "Bearer y"}))
 
 
-def test_a_key_may_stand_in_quotes():
+def test_a_key_may_be_quoted():
     post(key='"8e03978e-40d5"')
     assert is_replayed(post(key="8e03978e-40d5"))
 

@@ -1,4 +1,4 @@
-"""A host may be unable to write. It answers 503 if another host may take the request, and goes on with reads."""
+"""A host may be unable to write. It answers 503 if another host may take the request, and continues with reads."""
 
 import asyncio
 import json
@@ -82,7 +82,7 @@ def remember(request):
     return HttpResponse("seen")
 
 
-def go_on_without(request):
+def continue_without(request):
     try:
         Leaflet.objects.create(text="nice to have")
     except NotProposed:
@@ -102,7 +102,7 @@ def too_new(request):
 
 
 VIEWS = [write, write_async, propose_async, propose_command, write_then_fail, read, remember]
-VIEWS += [go_on_without, fail, too_new]
+VIEWS += [continue_without, fail, too_new]
 urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]
 NODE = []  # the running node, for views
 HTML = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
@@ -202,8 +202,8 @@ def test_only_stale_reads_work_without_a_node(node, client):
     assert client.get("/read/").status_code == 503
     with override_settings(RAFTLOG={"MAX_STALENESS": float("inf")}):
         assert b" notes" in client.get("/read/").content
-    assert client.get("/go_on_without/").content == b"without"
-    response = client.get("/go_on_without/?status=400")  # the view's own status, because it has no session to save
+    assert client.get("/continue_without/").content == b"without"
+    response = client.get("/continue_without/?status=400")  # the view's own status, because it has no session to save
     assert (response.status_code, response.content) == (400, b"without")
 
 

@@ -39,11 +39,11 @@ call_command("migrate", verbosity=0)
 
 @pytest.fixture(scope="module")
 def migrated(tmp_path_factory):
-    """The folder of a project whose tables are made, which is slow."""
-    folder = tmp_path_factory.mktemp("project")
-    done = run_alone(folder, BEGIN, apps=["raftlog.contrib.sequences"])
+    """The directory of a project whose tables are made, which is slow."""
+    directory = tmp_path_factory.mktemp("project")
+    done = run_alone(directory, BEGIN, apps=["raftlog.contrib.sequences"])
     assert done.returncode == 0, done.stderr
-    return folder
+    return directory
 
 
 BESIDE_A_WRITER = """

@@ -1,4 +1,4 @@
-"""A node in this process: folder, threads, signals."""
+"""A node in this process: directory, threads, signals."""
 
 import pytest
 
@@ -63,12 +63,12 @@ def test_leader_after_names_the_leader_that_an_event_shows(event, known):
     assert leader_after(event, "a") == known
 
 
-def test_a_second_node_on_the_same_folder_is_refused(node, tmp_path):
+def test_a_second_node_on_the_same_directory_is_refused(node, tmp_path):
     with pytest.raises(DirectoryInUse):
         Node(settings(tmp_path), state_machine=LogOnlyStateMachine()).start()
 
 
-def test_a_folder_of_another_node_is_refused(tmp_path):
+def test_a_directory_of_another_node_is_refused(tmp_path):
     first = Node(settings(tmp_path), state_machine=LogOnlyStateMachine())
     first.start()
     first.stop()
@@ -118,7 +118,8 @@ def test_a_database_that_is_older_than_the_log_is_not_refused():
 
 @pytest.mark.parametrize("last_index", [0, 3])
 def test_a_log_that_ends_before_the_last_applied_entry_counts_as_lost(last_index):
-    """An older copy of the folder lacks promises, like an empty folder. A new database would not bring them back."""
+    """An older copy of the directory lacks promises, like an empty directory. A new database would not bring them
+    back."""
     log = RaftLog(last_index=last_index, term_runs=[TermRun(first_index=1, term=1)] if last_index else [])
     with pytest.raises(LogLost, match="no longer knows what it has promised"):
         check_position(MachineAt(CLUSTER, 4, 1), log, "")

@@ -151,7 +151,7 @@ def test_the_log_and_not_the_settings_says_how_many_voters_there_are(settings, m
 
 @pytest.fixture
 def several_voters(settings):
-    """The folder of a host whose log has two voters."""
+    """The directory of a host whose log has two voters."""
     storage = open_storage(settings.data_dir, node_id="node1", cluster="raftlog", new_incarnation="cd" * 16)
     servers = {"node1": Server("ws://127.0.0.1:1", storage.metadata.incarnation), "b": Server("ws://127.0.0.1:2", "ab")}
     payload = encode_configuration(Configuration("ab" * 16, servers, ("b", "node1")))

@@ -14,8 +14,8 @@ from tests.waiting import wait_until
 @pytest.fixture(scope="module")
 def ask(tmp_path_factory):
     """Asks a node that leads a cluster of one: (name, arguments) -> answer."""
-    folder = tmp_path_factory.mktemp("node") / "raft"
-    node = Node(conf.load_settings({"NODE_ID": "a", "DATA_DIR": str(folder)}), state_machine=LogOnlyStateMachine())
+    directory = tmp_path_factory.mktemp("node") / "raft"
+    node = Node(conf.load_settings({"NODE_ID": "a", "DATA_DIR": str(directory)}), state_machine=LogOnlyStateMachine())
     node.start()
     wait_until(lambda: node.service.state.raft.last_applied)
     requests = node.requests() | requests_of(NodeRequests(node))

@@ -31,19 +31,21 @@ def main() -> int:
     parser.add_argument("packages", nargs="?", default=",".join(names), help="comma-separated (default: all)")
     add_options(parser)
     parser.set_defaults(engine=None)  # both
-    parser.add_argument("--installed", type=Path, help="where the packages are, and stay (default: a temporary folder)")
+    parser.add_argument(
+        "--installed", type=Path, help="where the packages are, and stay (default: a temporary directory)"
+    )
     parser.add_argument("--write", action="store_true", help="put the rows into the page; with both engines")
     options = parser.parse_args()
     chosen = options.packages.split(",")
     if unknown := sorted(set(chosen) - set(names)):
         parser.error(f"unknown packages {', '.join(unknown)}; there are {', '.join(names)}")
     if options.write and options.engine:
-        parser.error("--write wants both engines: leave --engine out")
+        parser.error("--write requires both engines: leave --engine out")
     rows = {}
-    with tempfile.TemporaryDirectory(prefix="packages") as folder:
+    with tempfile.TemporaryDirectory(prefix="packages") as directory:
         for package in PACKAGES:
             if package.name in chosen:
-                reports = try_package(package, options, Path(folder))
+                reports = try_package(package, options, Path(directory))
                 rows[package.name] = page.row(package, reports)
                 if options.write:
                     page.write(rows)
@@ -54,12 +56,12 @@ def main() -> int:
     return int(not all(page.RUNS in row for row in rows.values()))
 
 
-def try_package(package: Package, options: argparse.Namespace, folder: Path) -> dict[str, dict[str, Any]]:
+def try_package(package: Package, options: argparse.Namespace, directory: Path) -> dict[str, dict[str, Any]]:
     """The report of each engine."""
-    path = [install(package, options.installed or folder)]
+    path = [install(package, options.installed or directory)]
     apps = list(package.apps)
     if package.project.exists():
-        path.append(folder / f"{package.name}-project")
+        path.append(directory / f"{package.name}-project")
         apps.append("project_app")
     settings = {"PACKAGE_APPS": apps, **package.settings}
     environment = {"DJANGO_SETTINGS_MODULE": "suite_child.settings_package", "PACKAGE_SETTINGS": json.dumps(settings)}
@@ -71,7 +73,7 @@ def try_package(package: Package, options: argparse.Namespace, folder: Path) -> 
         if engine == "postgresql" or not package.not_sqlite:
             options = copy.copy(options)
             options.engine = engine
-            reports[engine] = compare_all([suite], options, folder, DIFFERS)
+            reports[engine] = compare_all([suite], options, directory, DIFFERS)
     return reports
 
 
@@ -85,17 +87,17 @@ def make_project_app(package: Package, path: list[Path], environment: dict[str, 
     python_path = os.pathsep.join(map(str, [*path, ROOT / "tests" / "suites", ROOT]))
     command = [sys.executable, "-m", "django", "makemigrations", "project_app", "-v0"]
     vendor = "postgresql" if package.not_sqlite else "sqlite3"
-    stock = {"SUITE_VENDOR": vendor, "SUITE_FOLDER": str(path[-1]), "PYTHONPATH": python_path}
+    stock = {"SUITE_VENDOR": vendor, "SUITE_DIRECTORY": str(path[-1]), "PYTHONPATH": python_path}
     subprocess.run(command, env={**os.environ, **environment, **stock}, check=True)
 
 
-def install(package: Package, folder: Path) -> Path:
-    """Install the package into its own folder, so that packages can have different versions of a dependency."""
-    target = folder / f"{package.name}-{package.version}-django-{django.get_version()}"
+def install(package: Package, directory: Path) -> Path:
+    """Install the package into its own directory, so that packages can have different versions of a dependency."""
+    target = directory / f"{package.name}-{package.version}-django-{django.get_version()}"
     if target.exists():
         return target
     wanted = [package.requirement, *package.beside, BAKERY, f"django=={django.get_version()}"]
-    with tempfile.TemporaryDirectory(dir=folder) as unfinished:
+    with tempfile.TemporaryDirectory(dir=directory) as unfinished:
         command = [sys.executable, "-m", "pip", "install", "-q", "--no-compile", "--target", unfinished, *wanted]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:

@@ -35,7 +35,7 @@ def outcome(report: Mapping[str, Any] | None) -> str:
     if report["differences"]:
         first = report["differences"][0]
         return f"**{first['test']}**: {first['ours']}"
-    refused = sum(step.startswith("write ") for step in report["failing_alike"])
+    refused = sum(step.startswith("write ") for step in report["failing_identically"])
     runs = f"{RUNS} ({refused} model{'s' * (refused != 1)} skipped)" if refused else RUNS
     return "; ".join([runs, *dict.fromkeys(found["reason"] for found in report["expected_differences"])])
 

@@ -23,7 +23,7 @@ def test_the_page_has_the_packages_of_the_list_at_their_versions():
             assert page.row(package, {"postgresql": FINE}) == rows[package.name]
 
 
-FINE = {"equal": True, "unequal": [], "differences": [], "expected_differences": [], "failing_alike": {}}
+FINE = {"equal": True, "unequal": [], "differences": [], "expected_differences": [], "failing_identically": {}}
 
 
 @pytest.mark.parametrize(
@@ -31,10 +31,10 @@ FINE = {"equal": True, "unequal": [], "differences": [], "expected_differences":
     [
         ({}, "runs"),
         (
-            {"failing_alike": {"write a.B": "error", "write a.C": "error"}},
+            {"failing_identically": {"write a.B": "error", "write a.C": "error"}},
             "runs (2 models skipped)",
         ),
-        ({"failing_alike": {"migrate a zero": "error"}}, "runs"),
+        ({"failing_identically": {"migrate a zero": "error"}}, "runs"),
         ({"expected_differences": [{"reason": "no advisory locks"}] * 2}, "runs; no advisory locks"),
         ({"differences": [{"test": "migrate", "ours": "error A: b"}]}, "**migrate**: error A: b"),
         ({"equal": False, "unequal": ["migrate: node b differs"]}, "**hosts differ**: migrate: node b differs"),
@@ -57,4 +57,4 @@ def test_a_package_works_through_three_nodes():
         assert report["comparisons"]
         assert report["entries"]
         assert report["differences"] == report["unequal"] == []
-        assert report["failing_alike"] == {}
+        assert report["failing_identically"] == {}

@@ -1,4 +1,5 @@
-"""Settings of the nodes of test_disaster.py: the benchmark's site, with a folder for backups that all nodes reach."""
+"""Settings of the nodes of test_disaster.py: the benchmark's site, with a directory for backups that all nodes
+reach."""
 
 import os
 

@@ -57,7 +57,7 @@ def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on:
 
 
 def _manage(node: Host, arguments: list[str]) -> str:
-    """Nobody can be asked here: the answer stands in the command, as its message says."""
+    """Nobody can be asked here: the answer is in the command, as its message says."""
     try:
         return node.manage(*arguments, timeout=TIMEOUT)
     except RaftlogError as error:

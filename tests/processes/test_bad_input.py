@@ -1,4 +1,4 @@
-"""A real node that strangers and broken peers talk to keeps running, bounded, and loses nothing."""
+"""A real node that unauthenticated clients and broken peers talk to keeps running, bounded, and loses nothing."""
 
 import os
 import random
@@ -127,7 +127,7 @@ MESSAGES = {
 
 
 @pytest.mark.parametrize("message", MESSAGES.values(), ids=list(MESSAGES))
-def test_a_peer_with_the_secret_that_sends_nonsense_is_dropped_and_the_node_goes_on(node, message):
+def test_a_peer_with_the_secret_that_sends_nonsense_is_dropped_and_the_node_continues(node, message):
     channel = peer(node)
     channel.connect()
     try:
@@ -142,7 +142,7 @@ def test_a_peer_with_the_secret_that_sends_nonsense_is_dropped_and_the_node_goes
     assert node.status()["last_index"] == 0
 
 
-def test_a_second_process_on_the_same_folder_is_refused_and_names_the_first(node):
+def test_a_second_process_on_the_same_directory_is_refused_and_names_the_first(node):
     with pytest.raises(RaftlogError, match=f"is locked by process {node.pid}, a node or another"):
         node.manage("raft", "run", "--bind", "127.0.0.1:1")
     assert is_alive_and_well(node)

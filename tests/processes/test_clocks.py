@@ -1,4 +1,4 @@
-"""Three real nodes, and hosts whose wall clocks are wrong: log time stays right, status names them, writes go on."""
+"""Three real nodes, and hosts whose wall clocks are wrong: log time stays right, status names them, writes continue."""
 
 import json
 import time
@@ -45,7 +45,7 @@ class Clocks:
     def status(self, node_id):
         try:
             return self.cluster[node_id].manage("raft", "status", "--json", timeout=TIMEOUT)
-        except RaftlogError as error:  # exit code 1: an election is going on
+        except RaftlogError as error:  # exit code 1: an election is in progress
             return str(error).partition("\n")[2]
 
 
@@ -79,7 +79,7 @@ def test_a_leader_whose_clock_is_an_hour_ahead_hands_over_and_takes_nothing_alon
         assert abs(clocks.log_time_error(node.node_id)) < 1
     assert clocks.wrong_ones(successor) == {leader: [{"on": leader, "run": "timedatectl set-ntp true"}]}
 
-    # Of the two that are left one has the wrong clock: nobody knows which, and both go on.
+    # Of the two that are left one has the wrong clock: nobody knows which, and both continue.
     other = next(node for node in cluster if node.node_id not in (leader, successor))
     other.stop()
     cluster.wait_for_leader(TIMEOUT)

@@ -161,7 +161,7 @@ def out_of_the_cluster_and_into_another(cluster, a, c):
 
 
 def an_old_member_is_refused(cluster, a, c):
-    """The old member starts with its old folder. Its status says why the others refuse it, and what to do."""
+    """The old member starts with its old directory. Its status says why the others refuse it, and what to do."""
     c.start()
     cluster.wait_for(lambda found: found["c"], TIMEOUT, "c answers")
     wait_until(lambda: "wrong cluster" in a.output(200), "a refuses c")

@@ -27,15 +27,15 @@ ELECTION_TIMEOUT = 2.0  # long, so that a busy machine elects nobody on its own
 
 @pytest.fixture
 def tmpfs(tmp_path):
-    """The folder of node a's log, on a file system of two megabytes."""
-    folder = tmp_path / "a" / "raft"
-    folder.mkdir(parents=True)
-    mount = ["mount", "-t", "tmpfs", "-o", f"size={TMPFS_BYTES}", "tmpfs", str(folder)]
+    """The directory of node a's log, on a file system of two megabytes."""
+    directory = tmp_path / "a" / "raft"
+    directory.mkdir(parents=True)
+    mount = ["mount", "-t", "tmpfs", "-o", f"size={TMPFS_BYTES}", "tmpfs", str(directory)]
     done = subprocess.run(mount, capture_output=True, text=True, check=False)
     if done.returncode:
         missing(f"a small tmpfs cannot be mounted (uid {os.getuid()}): {done.stderr.strip()}")
-    yield folder
-    subprocess.run(["umount", "--lazy", str(folder)], check=True)
+    yield directory
+    subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
 @pytest.fixture
@@ -135,7 +135,7 @@ def fill_the_disk(cluster, tmpfs, load):
 
 
 def let_the_disk_hang(cluster, load):
-    """A leader whose disk hangs goes on sending heartbeats, and hands leadership over."""
+    """A leader whose disk hangs continues sending heartbeats, and hands leadership over."""
     let_lead(cluster, "a")
     load.now_comes("stalled disk")
     began = clock.monotonic()

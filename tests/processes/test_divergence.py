@@ -29,8 +29,8 @@ from tests.processes.dice.commands import boast, throw, unhash
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("divergence")
-    with HostCluster(3, folder, settings_module="tests.processes.dice_settings") as made:
+    directory = tmp_path_factory.mktemp("divergence")
+    with HostCluster(3, directory, settings_module="tests.processes.dice_settings") as made:
         made.begin()
         rows = "[Account(name=f'account {n}', balance=n, paid_in=n) for n in range(20)]"
         made["a"].manage(*SHELL, f"{IMPORTS}; Account.objects.bulk_create({rows})".replace("\n; ", "\n"), timeout=BOUND)
@@ -40,15 +40,15 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def equal_before_and_after(cluster):
-    """Every case begins and ends with three nodes that know each other to be alike."""
-    wait_until_alike(cluster)
+    """Every case begins and ends with three nodes that know each other to be in sync."""
+    wait_until_in_sync(cluster)
     yield
-    wait_until_alike(cluster)
+    wait_until_in_sync(cluster)
     found = [contents(node) for node in cluster]
     assert found[0] == found[1] == found[2]
 
 
-def wait_until_alike(cluster):
+def wait_until_in_sync(cluster):
     def reached(statuses):
         if None in statuses.values():
             return False
@@ -60,7 +60,7 @@ def wait_until_alike(cluster):
             for status in statuses.values()
         )
 
-    cluster.wait_for(reached, BOUND, "all nodes found each other alike")
+    cluster.wait_for(reached, BOUND, "all nodes found each other in sync")
     cluster.wait_all_applied(timeout=BOUND)
 
 
@@ -96,7 +96,7 @@ def assert_serves_no_reads(node):
 
 
 def assert_kept_apart(cluster, victim):
-    """The node refuses what it must; the other two go on, and say who differs."""
+    """The node refuses what it must; the other two continue, and say who differs."""
     node = cluster[victim]
     others = [other for other in cluster if other.node_id != victim]
     assert_serves_no_reads(node)
@@ -242,7 +242,7 @@ connection.cursor().execute("CREATE TABLE made (id integer PRIMARY KEY)")
 """
 
 
-def test_a_host_that_alone_refuses_a_schema_entry_is_named_and_goes_on_once_mended(cluster):
+def test_a_host_that_alone_refuses_a_schema_entry_is_named_and_continues_once_repaired(cluster):
     leader, alone, third = roles(cluster)
     edit(cluster[alone], "CREATE TABLE made (x)")
     cluster[leader].manage(*SHELL, CREATE, timeout=BOUND)

@@ -1,11 +1,10 @@
 """The tests provoke each failure of the table in docs/operations.md, on three real nodes. `raft status` prints the
-table's commands for the failure, and they mend it."""
+table's commands for the failure, and they repair it."""
 
 import pytest
 
 from tests.hosts import HostCluster
-from tests.processes.failures import directories as folders
-from tests.processes.failures import members, processes
+from tests.processes.failures import directories, members, processes
 from tests.processes.failures.operator import Operator
 from tests.processes.failures.provoked import PROVOKED
 from tests.processes.failures.table import read_table
@@ -20,12 +19,14 @@ FAILURES = read_table()
 def test_the_table_names_what_is_provoked():
     assert sorted(failure.title for failure in FAILURES) == sorted(PROVOKED)
     assert len(FAILURES) >= 25
-    assert {folders.__name__, members.__name__, processes.__name__} == {made.__module__ for made in PROVOKED.values()}
+    assert {directories.__name__, members.__name__, processes.__name__} == {
+        made.__module__ for made in PROVOKED.values()
+    }
 
 
 @pytest.fixture(scope="module")
 def operators(tmp_path_factory):
-    """The operator of a cluster that is whole; after a failure that was not mended, of a new one."""
+    """The operator of a cluster that is whole; after a failure that was not repaired, of a new one."""
     made = []
 
     def operator():
@@ -41,16 +42,16 @@ def operators(tmp_path_factory):
         each.cluster.close()
 
 
-def start_cluster(folder):
-    cluster = HostCluster(3, folder, settings_module="tests.processes.frail_settings", environment={NEWER_CODE: "1"})
+def start_cluster(directory):
+    cluster = HostCluster(3, directory, settings_module="tests.processes.frail_settings", environment={NEWER_CODE: "1"})
     for node in cluster:
-        node.environment[ENVIRONMENT_VARIABLE] = str(folder / f"{node.node_id}.faults.json")
+        node.environment[ENVIRONMENT_VARIABLE] = str(directory / f"{node.node_id}.faults.json")
     cluster.begin("--run-syncdb")
     return cluster
 
 
 @pytest.mark.parametrize("failure", FAILURES, ids=[failure.title for failure in FAILURES])
-def test_a_failure_is_mended_as_status_says(operators, failure):
+def test_a_failure_is_repaired_as_status_says(operators, failure):
     operator = operators()
     operator.is_whole = False
     provoked = PROVOKED[failure.title](operator)

@@ -56,7 +56,7 @@ def python(monkeypatch) -> str:
     return services.missing("no Python here loads GDAL and SpatiaLite (Debian: libgdal32, libsqlite3-mod-spatialite)")
 
 
-def test_distances_and_areas_are_alike_on_three_hosts_after_each_has_written(tmp_path, python):
+def test_distances_and_areas_are_identical_on_three_hosts_after_each_has_written(tmp_path, python):
     command = (python, "-m", "django")
     with HostCluster(3, tmp_path, settings_module="tests.processes.atlas_settings", command=command) as cluster:
         settings = cluster["c"].environment["DJANGO_SETTINGS_MODULE"]

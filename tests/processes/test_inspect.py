@@ -17,8 +17,8 @@ TABLE = "upgraded_shop_item"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("inspect")
-    with HostCluster(3, folder, settings_module="tests.processes.upgrade.settings") as made:
+    directory = tmp_path_factory.mktemp("inspect")
+    with HostCluster(3, directory, settings_module="tests.processes.upgrade.settings") as made:
         for node in made:
             install(node, "v2")
         made.begin()
@@ -69,10 +69,10 @@ def test_raft_threads_shows_the_threads_of_a_node(cluster):
 
 
 def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
-    ok, [alike] = raft(cluster["a"], "digest", "--json")
+    ok, [in_sync] = raft(cluster["a"], "digest", "--json")
     assert ok
-    assert (alike["identical"], alike["differences"], alike["incomplete"]) == (["a", "b", "c"], [], [])
-    assert alike["tables"][TABLE]["rows"] == 4
+    assert (in_sync["identical"], in_sync["differences"], in_sync["incomplete"]) == (["a", "b", "c"], [], [])
+    assert in_sync["tables"][TABLE]["rows"] == 4
 
     leader = cluster.wait_for_leader(timeout=BOUND)
     victim = next(node for node in cluster if node.node_id != leader)
@@ -111,6 +111,6 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     cluster.wait_all_applied(timeout=BOUND)
     ok, [healed] = raft(victim, "digest", "--json")
     assert ok, healed
-    assert (healed["identical"], healed["tables"][TABLE]) == (["a", "b", "c"], alike["tables"][TABLE])
+    assert (healed["identical"], healed["tables"][TABLE]) == (["a", "b", "c"], in_sync["tables"][TABLE])
     with contextlib.closing(sqlite3.connect(repaired["kept"].partition(" is now ")[2])) as raw:
         assert raw.execute(f"SELECT stock FROM {TABLE} WHERE name = 'screw'").fetchone() == (77,)

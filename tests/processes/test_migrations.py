@@ -1,4 +1,4 @@
-"""Migrations on three real nodes while writers go on: run once, on one of them; another is down meanwhile.
+"""Migrations on three real nodes while writers continue: run once, on one of them; another is down meanwhile.
 
 Rule: schema entries.
 """
@@ -57,21 +57,21 @@ def schema(node):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("migrations")
-    with HostCluster(3, folder, settings_module="tests.processes.shelf_settings") as made:
+    directory = tmp_path_factory.mktemp("migrations")
+    with HostCluster(3, directory, settings_module="tests.processes.shelf_settings") as made:
         made.begin("shelf", "0001")
         create = "from tests.processes.shelf.models import Book; [Book.objects.create(title=f'w{n}') for n in range(9)]"
         made["a"].shell(create)
         yield made
 
 
-def assert_alike(cluster):
+def assert_identical(cluster):
     cluster.wait_all_applied(timeout=120)
     found = [contents(node) for node in cluster]
     assert found[0] == found[1] == found[2]
 
 
-def test_column_data_index_and_rename_while_writers_go_on_and_a_node_is_down(cluster):
+def test_column_data_index_and_rename_while_writers_continue_and_a_node_is_down(cluster):
     leader = cluster.wait_for_leader(timeout=60)
     down, up = [node for node in cluster if node.node_id != leader]
     down.stop()
@@ -86,7 +86,7 @@ def test_column_data_index_and_rename_while_writers_go_on_and_a_node_is_down(clu
             wait_until(lambda at=at: hits(up) > at, f"writers go on after {name}")
     assert all(report["errors"] == [] for report in reports)
     down.start()
-    assert_alike(cluster)
+    assert_identical(cluster)
     assert hits(down) - before == sum(report["done"] for report in reports)
     with contextlib.closing(sqlite3.connect(f"file:{down.database}?mode=ro", uri=True)) as raw:
         assert "shelf_volume" in tables(raw)
@@ -96,7 +96,7 @@ def test_column_data_index_and_rename_while_writers_go_on_and_a_node_is_down(clu
         assert {"book_hits", "book_note"} <= indexes
 
 
-def test_a_command_before_its_migration_fails_alike_and_holds_nobody_up(cluster):
+def test_a_command_before_its_migration_fails_identically_and_holds_nobody_up(cluster):
     """The bank's tables come after it in the log: it fails for good. It succeeds when it is proposed again."""
     node = cluster["b"]
     propose = "from demo_site.bank.commands import open_account; print(open_account.propose(name='early', balance=1))"
@@ -108,10 +108,10 @@ except NotMigrated as error:
     print(f"refused: {{error}}")
 """
     assert "refused: the command 'bank.open_account' uses a table or column that is missing" in node.shell(report)
-    assert_alike(cluster)
+    assert_identical(cluster)
     node.manage("migrate", "bank", timeout=120)
     assert node.shell(propose) == "1"
-    assert_alike(cluster)
+    assert_identical(cluster)
     assert all(status["healthy"] for status in cluster.statuses().values())
 
 
@@ -156,7 +156,7 @@ def test_a_migration_that_is_killed_half_way_leaves_nothing_and_holds_nobody_up(
         print(f"writers went on {waited:.2f} s after the migration's end")
         assert waited < LEASE + 15  # at any load
     assert all(report["errors"] == [] for report in reports)
-    assert_alike(cluster)
+    assert_identical(cluster)
     assert_nothing_of_it(other, before)
 
 
@@ -182,5 +182,5 @@ def test_a_new_leader_grants_the_exclusive_lock_again(cluster):
         )
     wait_until(lambda: exclusive_holder(cluster, new_leader) == "", "the exclusive lock ends with its process")
     cluster[leader].start()
-    assert_alike(cluster)
+    assert_identical(cluster)
     assert_nothing_of_it(other, before)

@@ -41,7 +41,7 @@ def contents(node):
         raw.close()
 
 
-def all_alike(statuses, index):
+def all_in_sync(statuses, index):
     return all(
         status is not None and [at >= index for at in status["fingerprint"]["in_sync"].values()] == [True, True]
         for status in statuses.values()
@@ -71,6 +71,6 @@ def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path):
         index = cluster.wait_all_applied(timeout=60)
         # Nobody raised an alarm, and all have been compared since.
         for status in cluster.wait_for(
-            lambda found: all_alike(found, index), 60, "all found each other alike"
+            lambda found: all_in_sync(found, index), 60, "all found each other in sync"
         ).values():
             assert (status["divergence"], status["differing_peers"], status["warnings"]) == (None, {}, [])

@@ -47,7 +47,7 @@ def cluster_of(server, path, settings_module="tests.processes.orm_postgresql_set
     )
 
 
-def make_anew(server, name):
+def recreate_database(server, name):
     with connect({**server[0], "NAME": "postgres"}) as admin:
         admin.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
         admin.execute(f"CREATE DATABASE {name}")
@@ -82,7 +82,7 @@ def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path, server)
         cluster.wait_all_applied(timeout=90)
         assert_equal(cluster, server)
         # A database that is dropped under a running node is filled again.
-        make_anew(server, f"{server[1]}_{leader}")
+        recreate_database(server, f"{server[1]}_{leader}")
         cluster.wait_for(
             lambda said: "bringing it up to date" in cluster[leader].log_file.read_text(), 60, "it is noticed"
         )

@@ -73,7 +73,7 @@ def add(cluster):
 
 
 def replace_under_the_old_name(cluster):
-    """The host's folder is gone, so that it may not vote as the member that it was."""
+    """The host's directory is gone, so that it may not vote as the member that it was."""
     d = cluster["d"]
     d.kill()
     shutil.rmtree(d.directory)

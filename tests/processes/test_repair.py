@@ -1,6 +1,6 @@
 """A disk that lost what it had promised, on one node of three: it does not count until it is whole again.
 
-A flipped byte of the log is refused, and repaired by command. A folder and database that went back are noticed.
+A flipped byte of the log is refused, and repaired by command. A directory and database that went back are noticed.
 """
 
 import shutil
@@ -80,7 +80,7 @@ def wait_until_it_has(cluster, node, index):
 
 
 def recovers_by_itself_after_it_went_back(cluster, node, copy, writer):
-    """Folder and database are put back to a copy from before some hundred writes."""
+    """Directory and database are put back to a copy from before some hundred writes."""
     node.stop()
     shutil.copytree(node.directory, copy)
     node.start()

@@ -19,17 +19,17 @@ import django
 django.setup()
 from django.db import close_old_connections, transaction
 from demo_site.bank.models import Account
-folder, me = pathlib.Path(sys.argv[1]), sys.argv[2]
+directory, me = pathlib.Path(sys.argv[1]), sys.argv[2]
 saves, failures = 0, []
-while not (folder / "stop").exists():
+while not (directory / "stop").exists():
     try:
         close_old_connections()
-        acknowledged = [path.read_text() for path in folder.glob("*.saved")]
+        acknowledged = [path.read_text() for path in directory.glob("*.saved")]
         assert Account.objects.filter(name__in=acknowledged).count() == len(acknowledged), "stale"
         with transaction.atomic():
             Account.objects.create(name=f"{me}-{saves}", balance=0, paid_in=0)
-        (folder / f"{me}.new").write_text(f"{me}-{saves}")
-        os.replace(folder / f"{me}.new", folder / f"{me}.saved")
+        (directory / f"{me}.new").write_text(f"{me}-{saves}")
+        os.replace(directory / f"{me}.new", directory / f"{me}.saved")
     except Exception as error:
         failures.append(repr(error))
     saves += 1

@@ -1,4 +1,4 @@
-"""A search table that somebody has edited on one host is named, and made anew."""
+"""A search table that somebody has edited on one host is named, and rebuilt."""
 
 import sqlite3
 from contextlib import closing
@@ -22,7 +22,7 @@ with connection.cursor() as cursor:
 """
 
 
-def test_a_digest_names_the_host_and_a_repair_makes_the_table_anew(tmp_path):
+def test_a_digest_names_the_host_and_a_repair_rebuilds_the_table(tmp_path):
     with HostCluster(3, tmp_path) as cluster:
         cluster.begin()
         cluster["a"].shell(MAKE)

@@ -119,7 +119,7 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     follow(hosts, carry_out(a, "raft init --adopt"))
     assert_well(hosts, 500)
 
-    # A log that is small beside what somebody has loaded into the database of one host, while the others go on.
+    # A log that is small beside what somebody has loaded into the database of one host, while the others continue.
     a.stop()
     a.manage("shell", "-c", MAKE.format(name="late", count=300), STOCK="1")
     b.manage("shell", "-c", ORDER)

@@ -102,7 +102,7 @@ def writing(application, statement):
         thread.join()
 
 
-def goes_on(answers):
+def continues(answers):
     count = len(answers)
     wait_until(lambda: len(answers) > count + 1, "the writer goes on")
 
@@ -146,18 +146,18 @@ def test_a_migration_succeeds_on_busy_tables_and_locks_only_what_it_alters(site)
         writing(site.first["c"], "UPDATE two SET n = n + 1") as twos,
     ):
         run(migration, "BEGIN", "ALTER TABLE child ADD COLUMN seen integer")
-        goes_on(ones)
+        continues(ones)
         run(migration, "INSERT INTO child VALUES (1, 1, 0)")
-        goes_on(twos)
+        continues(twos)
         [[seen]] = migration.run("SELECT n FROM of_two")
         assert site.locked() == {"child"}
-        goes_on(twos)
+        continues(twos)
         run(migration, "ALTER TABLE two ADD COLUMN seen integer", "UPDATE two SET seen = n")
         assert site.locked() == {"child", "two"}
-        goes_on(ones)
+        continues(ones)
         assert migration.run(f"SELECT seen = n AND n > {seen} FROM two") == [[True]]
         run(migration, "COMMIT")
-        goes_on(twos)
+        continues(twos)
     assert {*map(str, ones + twos)} == {"[]"}
     assert site.first["b"].run("BEGIN") == []
     assert site.first["b"].run("SELECT one.n, two.n FROM one, two") == [[len(ones), len(twos)]]

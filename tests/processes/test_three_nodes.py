@@ -110,7 +110,7 @@ def test_a_leader_without_answers_steps_down_and_its_callers_get_one(cluster):
     cluster.wait_all_applied(30)
 
 
-def test_without_a_majority_a_proposal_ends_in_time_and_says_so_and_goes_on_after_one_returns(cluster):
+def test_without_a_majority_a_proposal_ends_in_time_and_says_so_and_continues_after_one_returns(cluster):
     survivor, *lost = cluster
     cluster.kill([node.node_id for node in lost])
     code = """

@@ -45,9 +45,9 @@ class App:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("unknown")
+    directory = tmp_path_factory.mktemp("unknown")
     options = {"PROPOSAL_TIMEOUT": TIMEOUT}
-    with HostCluster(3, folder, settings_module="tests.processes.orm_settings", options=options) as made:
+    with HostCluster(3, directory, settings_module="tests.processes.orm_settings", options=options) as made:
         made.begin()
         yield made
 

@@ -93,7 +93,7 @@ def lacks(status):
 
 
 def assert_waits_for_newer_code(cluster, node):
-    """Taken back too early, a node stands still before an entry that it does not know, and skips nothing."""
+    """Rolled back too early, a node stands still before an entry that it does not know, and skips nothing."""
     assert node.stop(timeout=60) == 0
     other = next(each for each in cluster if each.is_running)
     shell(other, "describe.propose(name='new', note='told again')")

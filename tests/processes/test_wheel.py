@@ -44,12 +44,12 @@ def run(*command, cwd, **options):
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("wheel")
-    command = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", folder, ROOT]
+    directory = tmp_path_factory.mktemp("wheel")
+    command = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", directory, ROOT]
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=300, check=False)
     if done.returncode:
         services.missing(f"no wheel can be built here (pip needs setuptools from an index): {done.stderr[-500:]}")
-    (made,) = folder.glob("raftlog-*.whl")
+    (made,) = directory.glob("raftlog-*.whl")
     return made
 
 

@@ -44,8 +44,8 @@ def hits(node):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("write-lock")
-    with HostCluster(3, folder, settings_module="tests.processes.shelf_settings") as made:
+    directory = tmp_path_factory.mktemp("write-lock")
+    with HostCluster(3, directory, settings_module="tests.processes.shelf_settings") as made:
         made.begin("shelf", "0001")
         made["b"].shell("from tests.processes.shelf.models import Book; Book.objects.create(title='hot')")
         yield made

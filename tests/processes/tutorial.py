@@ -35,20 +35,20 @@ SETUP_PATHS = {
 
 
 class Tutorial:
-    """Follows the page in `folder`, along one setup path. Use as a context manager; leaving it ends the nodes."""
+    """Follows the page in `directory`, along one setup path. Use as a context manager; leaving it ends the nodes."""
 
     def __init__(
-        self, folder: Path, page: str = "docs/tutorial.md", setup: str = "new", installed: Path | None = None
+        self, directory: Path, page: str = "docs/tutorial.md", setup: str = "new", installed: Path | None = None
     ) -> None:
-        """`installed`: a folder with packages that the page installs."""
-        self.folder = folder
+        """`installed`: a directory with packages that the page installs."""
+        self.directory = directory
         self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
         self.nodes: dict[str, subprocess.Popen] = {}  # node id -> its newest process
         self.commands: dict[str, str] = {}  # node id -> the page's line that starts it
         self.printed: list[str] = []  # the output of each block of commands
         self._looked: str | None = None  # commands that may be run again until they print what the page says
         self.environment = {
-            "PATH": f"{folder}/bin:/usr/bin:/bin",
+            "PATH": f"{directory}/bin:/usr/bin:/bin",
             "PYTHONPATH": os.pathsep.join(map(str, filter(None, (installed, ROOT, STARTUP)))),
         }
         text = (ROOT / page).read_text()
@@ -62,7 +62,7 @@ class Tutorial:
 
     def _make_commands(self) -> None:
         """`python` and `django-admin` of the page are this interpreter and its Django."""
-        (self.folder / "bin").mkdir()
+        (self.directory / "bin").mkdir()
         commands = {
             "python": sys.executable,
             "django-admin": f"{sys.executable} -m django",
@@ -70,7 +70,7 @@ class Tutorial:
             "pip": "true",  # the test has installed it
         }
         for name, command in commands.items():
-            script = self.folder / "bin" / name
+            script = self.directory / "bin" / name
             script.write_text(f'#!/bin/sh\nexec {command} "$@"\n')
             script.chmod(0o755)
 
@@ -89,7 +89,7 @@ class Tutorial:
 
     @property
     def project(self) -> Path:
-        return self.folder / "mysite"
+        return self.directory / "mysite"
 
     def follow(self, *, leave_out: str = "") -> None:
         for kind, argument, text in self.blocks:
@@ -107,7 +107,7 @@ class Tutorial:
         self.printed.append("")
 
     def _bash(self, text: str) -> str:
-        where = self.project if self.project.exists() else self.folder
+        where = self.project if self.project.exists() else self.directory
         return self._check(["bash", "-euo", "pipefail", "-c", text], where)
 
     def _look_again(self) -> str:
@@ -116,7 +116,7 @@ class Tutorial:
         return self._execute(["bash", "-c", self._looked], self.project, None).stdout
 
     def _prints(self, _: str, text: str) -> None:
-        """Every line of it stands in what the commands before printed."""
+        """Every line of it is in what the commands before printed."""
 
         def printed() -> bool:
             found = self.printed[-1]
@@ -165,7 +165,7 @@ class Tutorial:
         name, _, value = variable.partition("=")
         assert python == "python"
         launch = ending_with_caller(sys.executable, *arguments)
-        with (self.folder / f"{node_id}.log").open("ab") as output:
+        with (self.directory / f"{node_id}.log").open("ab") as output:
             self.nodes[node_id] = subprocess.Popen(
                 launch, cwd=self.project, env=self.environment | {name: value}, stdout=output, stderr=output
             )
@@ -181,7 +181,7 @@ class Tutorial:
         return self._check([sys.executable, "manage.py", *arguments], self.project, {"NODE": node_id})
 
     def popen(self, node_id: str, *arguments: str) -> subprocess.Popen[str]:
-        """A command that goes on while the test does something else."""
+        """A command that continues while the test does something else."""
         return subprocess.Popen(
             [sys.executable, "manage.py", *arguments],
             cwd=self.project,
@@ -224,7 +224,7 @@ class Tutorial:
             return schema, scan(raw, known), virtual_tables, counters
 
     def output(self, node_id: str) -> str:
-        return (self.folder / f"{node_id}.log").read_text()
+        return (self.directory / f"{node_id}.log").read_text()
 
     def _check(self, command: list[str], where: Path, variables: dict | None = None) -> str:
         done = self._execute(command, where, variables)

@@ -1,4 +1,4 @@
-"""Before a fork, parts of the process pause in order. After it, the same parts go on."""
+"""Before a fork, parts of the process pause in order. After it, the same parts continue."""
 
 from raftlog.runtime import forks
 from raftlog.runtime.forks import DATABASE, NODE, TRANSACTIONS, Pause

@@ -99,7 +99,7 @@ def test_a_leader_whose_database_is_unavailable_hands_over_and_stays_ineligible_
     assert not cluster.raft(leader).ineligible
 
 
-def test_followers_with_full_disks_go_on_voting_and_come_back(cluster):
+def test_followers_with_full_disks_continue_voting_and_come_back(cluster):
     """No entry can be committed meanwhile. The leader stays, because no other server is better."""
     leader = cluster.leader()
     others = [node_id for node_id in cluster.ids if node_id != leader]
@@ -133,7 +133,7 @@ def test_a_single_voter_with_a_full_disk_says_so_to_its_callers():
         assert outcome.status == APPLIED
 
 
-def test_a_leader_whose_disk_stalls_hands_over_and_goes_on_as_a_follower(cluster):
+def test_a_leader_whose_disk_stalls_hands_over_and_continues_as_a_follower(cluster):
     leader = cluster.leader()
     others = [node_id for node_id in cluster.ids if node_id != leader]
     cluster.log_stores[leader].answers.clear()
@@ -295,7 +295,7 @@ def test_entries_are_sent_when_their_write_lock_expires_during_apply(leader):
     assert leader.peers["b"].take.called
 
 
-def test_apply_goes_on_if_a_snapshot_replaces_the_log_that_it_reads(leader):
+def test_apply_continues_if_a_snapshot_replaces_the_log_that_it_reads(leader):
     raft, machine = leader.raft, Mock(max_entries=10)
     raft.resign(0.0, "a test")
     raft.commit_index = 1

@@ -92,7 +92,7 @@ def test_a_peer_that_has_connected_is_tried_at_once(peer, monitor, channel):
     [(0.0, [FIRST_BACKOFF, 2 * FIRST_BACKOFF, 4 * FIRST_BACKOFF]), (2 * MAX_BACKOFF, [FIRST_BACKOFF] * 3)],
 )
 def test_the_pause_grows_after_connections_that_end_at_once(peer, monitor, channel, lasts, pauses):
-    """The peer may accept each connection and close it. The pause begins anew after a connection that lasted."""
+    """The peer may accept each connection and close it. The pause starts over after a connection that lasted."""
     found = []
 
     def connect():

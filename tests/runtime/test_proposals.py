@@ -213,7 +213,7 @@ def test_a_leader_with_too_much_uncommitted_tries_again_soon(proposals, raft):
     assert raft.appended == [payload(1)]
 
 
-def test_callers_go_on_waiting_for_a_leader_that_takes_nothing_for_a_moment(proposals, raft):
+def test_callers_continue_waiting_for_a_leader_that_takes_nothing_for_a_moment(proposals, raft):
     """A leader takes no proposals while it hands over, or while its disk is full."""
     raft.lead()
     raft.error = LeaderBusy("b is the leader but accepts no proposals: its disk is full")

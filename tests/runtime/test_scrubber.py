@@ -1,4 +1,4 @@
-"""The scrubber finds damage of a folder in use, reports each once, keeps to its rate and ends when it is asked to."""
+"""The scrubber finds damage in a directory in use, reports each once, keeps to its rate and stops when asked."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def reports():
 
 @pytest.fixture
 def scrub(storage, reports):
-    """Begins a scrubber over the folder."""
+    """Begins a scrubber over the directory."""
     made = []
 
     def begin(rate, interval):

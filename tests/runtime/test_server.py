@@ -184,7 +184,7 @@ class Broken(MemoryLog):
         super().sync()
 
 
-def test_a_failed_sync_takes_the_node_down_loudly_and_the_others_go_on():
+def test_a_failed_sync_takes_the_node_down_loudly_and_the_others_continue():
     with Cluster(3, log_store=Broken, may_die=True) as cluster:
         leader = cluster.leader()
         cluster.log_stores[leader].broken = True
@@ -206,7 +206,7 @@ def test_where_the_sync_of_a_callers_entry_fails_all_threads_end():
         assert server.stop(5) == []
 
 
-def test_a_leader_whose_log_is_found_damaged_hands_over_and_goes_on():
+def test_a_leader_whose_log_is_found_damaged_hands_over_and_continues():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         cluster.servers[leader].state.note_damage("log-1.segment, offset 512: the checksum is wrong")
@@ -217,7 +217,7 @@ def test_a_leader_whose_log_is_found_damaged_hands_over_and_goes_on():
         assert {outcome.status for outcome in cluster.propose(leader, cluster.payloads(3))} == {APPLIED}
 
 
-def test_a_single_server_whose_log_is_found_damaged_goes_on_leading():
+def test_a_single_server_whose_log_is_found_damaged_continues_leading():
     with Cluster(1) as cluster:
         leader = cluster.leader()
         cluster.servers[leader].state.note_damage("log-1.segment, offset 512: the checksum is wrong")
@@ -230,7 +230,7 @@ def test_a_single_server_whose_log_is_found_damaged_goes_on_leading():
 REASON = "its database has diverged"
 
 
-def test_a_leader_that_withdraws_hands_leadership_over_and_refuses():
+def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         server = cluster.servers[leader]
@@ -261,7 +261,7 @@ def test_a_leader_that_withdraws_hands_leadership_over_and_refuses():
         assert [outcome.status for outcome in cluster.propose(survivor, cluster.payloads())] == [APPLIED]
 
 
-def test_a_follower_that_withdraws_never_campaigns():
+def test_a_follower_that_stops_serving_never_campaigns():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         not_serving, other = cluster.followers()
@@ -271,7 +271,7 @@ def test_a_follower_that_withdraws_never_campaigns():
         assert cluster.servers[not_serving].state.raft.election_deadline == float("inf")
 
 
-def test_waiting_callers_are_answered_when_a_node_withdraws():
+def test_waiting_callers_are_answered_when_a_node_stops_serving():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         node = cluster.servers[leader]

@@ -78,17 +78,17 @@ def suspend(simulation: Simulation, rng: random.Random) -> str:
     node.pause(seconds)
     life, began_at = node.lives, simulation.now
 
-    def go_on() -> None:
+    def proceed() -> None:
         """Set the clocks back before the node does anything. They have stood still."""
         if node.lives == life and not simulation.is_ending:
             _set_back(simulation, node, simulation.now - began_at)
 
-    simulation.after(seconds, go_on)
+    simulation.after(seconds, proceed)
     return f"{node.node_id} for {seconds:.1f} s"
 
 
 def _set_back(simulation: Simulation, node: SimulatedNode, seconds: float) -> None:
-    if not simulation.options.leases:  # these want a monotonic clock that goes on meanwhile
+    if not simulation.options.leases:  # these want a monotonic clock that continues meanwhile
         node.clock.change(simulation.now, jump=-seconds * node.clock.rate)
     before = node.wall_clock.error
     node.wall_clock.set_wrong(before - seconds)

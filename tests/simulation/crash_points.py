@@ -67,7 +67,7 @@ class Promise:
 
     @property
     def state(self) -> tuple[object, ...]:
-        """Two promises of one workload are alike if their states are equal."""
+        """Two promises of one workload are the same if their states are equal."""
         bases = [(base.index, base.term) for base in (*self.bases, self.reset_to) if base is not None]
         return (self.durable_index, self.truncated_index, len(self.entries), self.hard_states, *bases)
 
@@ -397,7 +397,7 @@ class Workload:
         promise.bases = (base,)
 
     def reset(self) -> None:
-        """Begin the log anew, after an index in it or beyond it. Sometimes the disk is too full for that."""
+        """Start the log over, after an index in it or beyond it. Sometimes the disk is too full for that."""
         log, promise = self.storage.log, self.promise
         self.term += 1
         base = LogBase(max(log.base.index, log.last_index + self.rng.randint(-9, 9)), self.term, self.log_time)

@@ -34,11 +34,11 @@ UNLIMITED: Final = 1 << 62
 
 
 class Crashed(BaseException):
-    """Power was lost inside a call. This is no Exception, so that no error handler can catch it."""
+    """Power was lost inside a call. This is not an Exception, so that no error handler can catch it."""
 
 
 class Killed(Crashed):
-    """The process was killed inside a call. The machine goes on."""
+    """The process was killed inside a call. The machine continues."""
 
 
 @dataclass(slots=True)

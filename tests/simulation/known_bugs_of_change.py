@@ -209,6 +209,8 @@ def _lost_acknowledgement_unnoticed() -> list[Patch]:
     return [_never_notices_a_loss()]
 
 
-@mutation("copy-heard", "a node listens to each process that has a member's folder, also to that of a copied machine")
+@mutation(
+    "copy-heard", "a node listens to each process that has a member's directory, also to that of a copied machine"
+)
 def _copy_heard() -> list[Patch]:
     return [(clones, "hears_copies", lambda: True)]

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode
     from tests.simulation.simulation import Simulation
 
-FOLDER: Final = "/node"  # simulated_node.DIRECTORY
+DIRECTORY: Final = "/node"  # simulated_node.DIRECTORY
 
 
 @operation("damage-and-repair", 3, feature="repair")
@@ -36,7 +36,7 @@ def repair(node: SimulatedNode) -> bool:
     simulation = node.simulation
     node.disk.fail_syncs = False
     try:
-        plan = plan_repair(node.disk, FOLDER)
+        plan = plan_repair(node.disk, DIRECTORY)
         if plan.impossible or not plan.is_needed:
             return False
         aside = f"damaged-{simulation.counters['repairs']}"

@@ -145,7 +145,7 @@ class Safety:
         seen.configuration, seen.configuration_index = raft.configuration, raft.configuration_index
 
     def _durable_end(self, raft: Raft, seen: Seen, committed_before: int) -> tuple[int, int]:
-        """The last entry that must survive a crash. For a log that begins anew: the old log's last committed one."""
+        """The last entry that must survive a crash. For a log that starts over: the old log's last committed one."""
         log = raft.log
         if log.stable_index >= log.base.index:
             return log.stable_index, log.term_at(log.stable_index)

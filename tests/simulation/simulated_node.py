@@ -76,7 +76,7 @@ class SimulatedNode(NodeCalls):
         self.snapshots = Snapshots(self)
         # The last applied entry when the database was lost or set back. 0 if the node has all of it again.
         self.database_lost_at = 0
-        self.is_wiped = False  # its disk was emptied, and no operator has added it anew since (members.py)
+        self.is_wiped = False  # its disk was emptied, and no operator has added it again since (members.py)
         self.joins = node_id not in simulation.first_members.servers  # a new host that waits to become a member
         self.is_out = False  # the node knows of its removal, and has stopped
         self.incarnation = ""
@@ -235,7 +235,7 @@ class SimulatedNode(NodeCalls):
         except Crashed as error:
             self.crash(power=not isinstance(error, Killed))
         except StorageFailed as error:
-            # The process must stop. Its machine may go on.
+            # The process must stop. Its machine may continue.
             self.simulation.trace("storage failed", self.node_id, str(error))
             self.crash(power=self.rng.random() < 0.5)
         except LogDamaged as error:

@@ -15,7 +15,7 @@ def no_ops(first_index, last_index, term):
     return EntryBatch(first_index, [Run(count, term, 1)], [NO_OP_PAYLOAD] * count)
 
 
-def test_a_read_over_a_truncation_into_a_sealed_segment_goes_on_in_the_next_one():
+def test_a_read_over_a_truncation_into_a_sealed_segment_continues_in_the_next_one():
     """Seed 70 of the first version: "a batch ends before the next one begins", of a log that was whole.
 
     The footer of a sealed segment lists batches that were truncated later. A read took them for damage.

@@ -127,7 +127,7 @@ class KeyValueWorkload:
             self.history.complete(operation, values.get(key), at=self.simulation.moment())
 
     def close(self) -> None:
-        """Nothing to give back."""
+        """Nothing to release."""
 
 
 def configure_django() -> None:

@@ -104,9 +104,9 @@ class SnapshotMachine(RecordingMachine):
 class SnapshotCluster(runtime.Cluster):
     """Each node serves and pulls snapshots, and compacts its log when compact() is called."""
 
-    def __init__(self, count, folder):
+    def __init__(self, count, directory):
         super().__init__(count)
-        self.folder = folder
+        self.directory = directory
         # Node id -> its part. make() replaces them when the node starts again.
         self.snapshot_servers = {}
         self.pullers = {}
@@ -124,7 +124,7 @@ class SnapshotCluster(runtime.Cluster):
     def make(self, node_id):
         super().make(node_id)
         service, machine = self.servers[node_id], self.machines[node_id]
-        state, folder = service.state, self.folder / node_id
+        state, directory = service.state, self.directory / node_id
         tally = self.tallies[node_id] = Tally()
         service.maintenance = healing = Healing(
             machine,
@@ -136,13 +136,13 @@ class SnapshotCluster(runtime.Cluster):
             _tally=tally,
         )
         server = SnapshotServer(
-            folder / "snapshots",
+            directory / "snapshots",
             machine.make_snapshot,
             lambda index, term: snapshots.describe(state, index, term),
             lambda: Size(0),
             tally,
         )
-        puller = Puller(state, healing, self.asker(node_id), folder / "incoming", 1 << 30, tally, lambda size: [])
+        puller = Puller(state, healing, self.asker(node_id), directory / "incoming", 1 << 30, tally, lambda size: [])
         self.snapshot_servers[node_id], self.pullers[node_id] = server, puller
         self.compactors[node_id] = Compactor(
             state,
@@ -171,7 +171,7 @@ class SnapshotCluster(runtime.Cluster):
         return ask
 
     def stop(self, node_id):
-        """End the node's process. Its log, its database and its folder stay."""
+        """End the node's process. Its log, its database and its directory stay."""
         server = self.servers.pop(node_id)
         self.pullers[node_id].stop()
         self.snapshot_servers.pop(node_id).stop()

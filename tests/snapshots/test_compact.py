@@ -62,7 +62,7 @@ def cluster(tmp_path):
         yield made
 
 
-def test_the_log_goes_on_after_it_was_compacted(cluster):
+def test_the_log_continues_after_it_was_compacted(cluster):
     cluster.compact("a", "b", "c")
     assert all(store.first_index == store.last_index + 1 for store in cluster.log_stores.values())
     cluster.write(5)

@@ -12,7 +12,7 @@ def test_the_rate_limit_delays_bytes_and_saves_up_no_idle_time():
     assert 0.9 < limit.delay(size=1000, now=64.0) <= 1.0
 
 
-def test_a_file_goes_on_for_the_same_snapshot_and_begins_anew_for_another(tmp_path):
+def test_a_file_continues_for_the_same_snapshot_and_starts_over_for_another(tmp_path):
     incoming = Incoming(tmp_path / "incoming")
     incoming.load()
     assert incoming.about == NOTHING

@@ -76,7 +76,7 @@ def test_a_snapshot_of_sqlite_is_a_database(machine, tmp_path):
     assert [path.name for path in tmp_path.glob("snapshot*")] == ["snapshot"]
 
 
-def test_an_installed_snapshot_takes_the_database_back_to_its_index_and_apply_goes_on_from_there(machine, tmp_path):
+def test_an_installed_snapshot_takes_the_database_back_to_its_index_and_apply_continues_from_there(machine, tmp_path):
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
     at = machine.position(), machine.watch.history.value_at(5)
     add(machine, "washer")
@@ -124,7 +124,7 @@ def test_a_damaged_snapshot_is_named_and_not_installed(machine, tmp_path):
     assert machine.last_applied == 7
 
 
-def test_a_file_without_its_end_is_no_snapshot(machine, tmp_path):
+def test_a_file_without_its_end_is_not_a_snapshot(machine, tmp_path):
     path = tmp_path / "snapshot"
     snapshots.make_snapshot(machine.alias, path, describe)
     content = path.read_bytes()
@@ -196,7 +196,7 @@ class Notes:
 NOTES = {"SNAPSHOT_HOOKS": {"notes": f"{__name__}.Notes"}}
 
 
-def test_state_outside_the_database_travels_in_a_snapshot(machine, tmp_path, settings):
+def test_state_outside_the_database_is_included_in_a_snapshot(machine, tmp_path, settings):
     settings.RAFTLOG = NOTES
     Notes.state = ["one", "two"]
     header = snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)

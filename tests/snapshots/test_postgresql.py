@@ -56,7 +56,7 @@ def names(database):
     return [name for (name,) in database.run("SELECT name FROM parent ORDER BY name")]
 
 
-def test_a_snapshot_takes_rows_schema_marks_and_keys_back_under_an_open_connection(database, tmp_path):
+def test_a_snapshot_takes_rows_schema_versions_and_keys_back_under_an_open_connection(database, tmp_path):
     stand_at(database, 7)
     header = snapshot_of(tmp_path / "snapshot")
     assert (header.vendor, header.index, header.rows["parent"]) == ("postgresql", 7, 1)
@@ -145,7 +145,7 @@ def test_an_extension_that_cannot_change_its_schema_is_there_after_a_snapshot(da
     assert names(database) == ["first"]
 
 
-def test_the_state_machine_goes_on_from_a_snapshot(database, tmp_path):
+def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     log_for(ALIAS).observers.clear()
     connections[ALIAS].close()
     machine = DatabaseStateMachine(ALIAS)
@@ -336,7 +336,7 @@ def test_settings_that_only_a_newer_pg_dump_knows_are_skipped(database, tmp_path
 
 
 @pytest.mark.parametrize("is_live", [True, False])
-def test_a_rehearsal_finds_what_the_server_cannot_load_and_changes_nothing(database, tmp_path, monkeypatch, is_live):
+def test_a_dry_run_finds_what_the_server_cannot_load_and_changes_nothing(database, tmp_path, monkeypatch, is_live):
     snapshot_of(tmp_path / "good")
     pg_dump_that_edits("s/USING btree/USING future/", tmp_path, monkeypatch)
     snapshot_of(tmp_path / "bad")

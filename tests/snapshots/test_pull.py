@@ -40,19 +40,19 @@ def wait_healed(cluster, node_id):
 
 
 def hold(cluster, node_id, after):
-    """Let `node_id` get so many chunks of a snapshot, then wait. Returns two events: it waits, and it may go on."""
-    waits, goes_on = threading.Event(), threading.Event()
+    """Let `node_id` get so many chunks of a snapshot, then wait. Returns two events: it waits, and it may continue."""
+    waits, resume = threading.Event(), threading.Event()
     seen = []
 
     def before(asker, peer, name, arguments):
         if asker == node_id and name == "snapshot_read":
             seen.append(peer)
-            if len(seen) > after and not goes_on.is_set():
+            if len(seen) > after and not resume.is_set():
                 waits.set()
-                assert goes_on.wait(60)
+                assert resume.wait(60)
 
     cluster.before_request = before
-    return waits, goes_on
+    return waits, resume
 
 
 def offsets(cluster, node_id):
@@ -64,7 +64,7 @@ def test_a_database_that_is_behind_the_log_becomes_a_snapshot(cluster):
     lose_database(cluster, follower)
     cluster.write(5)
     wait_healed(cluster, follower)
-    cluster.wait(lambda: not list((cluster.folder / follower / "incoming").iterdir()), "the file is removed")
+    cluster.wait(lambda: not list((cluster.directory / follower / "incoming").iterdir()), "the file is removed")
     cluster.wait(lambda: cluster.pullers[follower].status() is None, "nothing is pulled any more")
 
 
@@ -149,13 +149,13 @@ def test_received_bytes_survive_a_lost_connection(cluster):
 
 def test_received_bytes_survive_a_restart(cluster):
     follower = cluster.followers()[0]
-    waits, goes_on = hold(cluster, follower, after=5)
+    waits, resume = hold(cluster, follower, after=5)
     lose_database(cluster, follower)
     assert waits.wait(60)
     stopping = threading.Thread(target=cluster.stop, args=[follower])
     stopping.start()
     cluster.wait(lambda: cluster.pullers[follower]._stopping.is_set(), "it is told to stop")
-    goes_on.set()
+    resume.set()
     stopping.join(60)
     received = len(offsets(cluster, follower))
     cluster.start(follower)
@@ -167,7 +167,7 @@ def test_received_bytes_survive_a_restart(cluster):
 
 def test_the_status_has_the_progress_of_a_pull(cluster):
     follower = cluster.followers()[0]
-    waits, goes_on = hold(cluster, follower, after=5)
+    waits, resume = hold(cluster, follower, after=5)
     lose_database(cluster, follower)
     assert waits.wait(60)
     status = cluster.pullers[follower].status()
@@ -176,14 +176,14 @@ def test_the_status_has_the_progress_of_a_pull(cluster):
     words = cluster.pullers[follower].describe()
     assert words.startswith(f"pulling a snapshot from {status['from']}, at entry {status['index']}: ")
     assert "% of 0.0 MB" in words
-    goes_on.set()
+    resume.set()
     wait_healed(cluster, follower)
     cluster.wait(lambda: not cluster.pullers[follower].describe(), "nothing is pulled any more")
 
 
 def test_a_change_of_leader_does_not_stop_a_pull(cluster):
     follower = cluster.followers()[0]
-    waits, goes_on = hold(cluster, follower, after=5)
+    waits, resume = hold(cluster, follower, after=5)
     lose_database(cluster, follower)
     assert waits.wait(60)
     leader = cluster.leader()
@@ -196,7 +196,7 @@ def test_a_change_of_leader_does_not_stop_a_pull(cluster):
         return cluster.leaders() == [other]
 
     cluster.wait(other_leads, "another one leads")
-    goes_on.set()
+    resume.set()
     cluster.write(5)
     wait_healed(cluster, follower)
     assert len(cluster.machines[follower].installed) == 1
@@ -268,7 +268,7 @@ def test_damage_on_the_way_is_found_and_the_snapshot_pulled_again(cluster):
     damaged = []
 
     def before(asker, peer, name, arguments):
-        part = cluster.folder / follower / "incoming" / "part"
+        part = cluster.directory / follower / "incoming" / "part"
         if name == "snapshot_read" and arguments["offset"] >= 2000 and not damaged:
             content = bytearray(part.read_bytes())
             content[700] ^= 1
@@ -301,7 +301,7 @@ def test_a_snapshot_that_was_whole_before_a_restart_is_installed_without_asking_
     cluster.wait(lambda: cluster.pullers[follower]._stopping.is_set(), "it is told to stop")
     dies.set()
     stopping.join(60)
-    assert (cluster.folder / follower / "incoming" / "snapshot").exists()
+    assert (cluster.directory / follower / "incoming" / "snapshot").exists()
     machine.install = install
     del cluster.chunks[:]
     cluster.start(follower)
@@ -360,12 +360,12 @@ def behind_the_log(cluster):
 
 
 def test_a_step_of_making_that_counts_no_bytes_is_progress_for_a_time_that_grows_with_the_size(cluster, monkeypatch):
-    follower, leader, goes_on = behind_the_log(cluster), cluster.leader(), threading.Event()
+    follower, leader, resume = behind_the_log(cluster), cluster.leader(), threading.Event()
     make = cluster.snapshot_servers[leader]._make_snapshot
     total = [1 << 40]
 
     def make_slowly(path, describe, on_progress):
-        while not goes_on.wait(0.01):
+        while not resume.wait(0.01):
             on_progress(total[0] // 2, total[0])
         return make(path, describe, on_progress)
 
@@ -375,7 +375,7 @@ def test_a_step_of_making_that_counts_no_bytes_is_progress_for_a_time_that_grows
     cluster.wait(lambda: progress.transfer == (0, 1 << 39, 1 << 40, True), "the leader hears that it is busy")
     total[0] = 2
     cluster.wait(lambda: progress.transfer == (0, 1, 2, False), "a small snapshot counts as stuck")
-    goes_on.set()
+    resume.set()
     wait_healed(cluster, follower)
     cluster.wait(lambda: not cluster.raft(follower).transfer.is_busy, "it is no longer busy")
 
@@ -383,7 +383,7 @@ def test_a_step_of_making_that_counts_no_bytes_is_progress_for_a_time_that_grows
 def test_a_snapshot_is_not_pulled_without_the_space_to_install_it(cluster):
     follower = cluster.followers()[0]
     puller = cluster.pullers[follower]
-    puller._space_to_install = lambda size: [(cluster.folder, 1 << 60)]
+    puller._space_to_install = lambda size: [(cluster.directory, 1 << 60)]
     lose_database(cluster, follower)
     cluster.write(5)
     cluster.wait(lambda: "needs about 1,152,921,504," in puller.describe(), "it says what it needs")
@@ -396,7 +396,7 @@ def test_the_part_of_a_snapshot_that_is_no_longer_needed_is_removed(cluster, mon
     monkeypatch.setattr(pulling, "KEEP", 0.0)
     follower = cluster.followers()[0]
     cluster.stop(follower)
-    incoming = Incoming(cluster.folder / follower / "incoming")
+    incoming = Incoming(cluster.directory / follower / "incoming")
     incoming.begin(About("left", 5, 100))
     incoming.append(b"rows")
     cluster.start(follower)

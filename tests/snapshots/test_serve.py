@@ -19,16 +19,20 @@ from tests.waiting import wait_until
 class Host:
     """A SnapshotServer with its thread. Every snapshot is at `index`."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         self.made = 0  # make() counts its snapshots
         # The test sets these: where the next snapshot is, the estimated size of the database, and an error of make().
         self.index, self.size, self.problem = 10, 0, None
         self.tally = Tally()
         self.server = SnapshotServer(
-            folder / "snapshots", self.make, lambda index, term: LogBase(index=index, term=term), self.tell, self.tally
+            directory / "snapshots",
+            self.make,
+            lambda index, term: LogBase(index=index, term=term),
+            self.tell,
+            self.tally,
         )
-        (folder / "snapshots").mkdir()
-        (folder / "snapshots" / "left over").touch()
+        (directory / "snapshots").mkdir()
+        (directory / "snapshots" / "left over").touch()
         self.thread = threading.Thread(target=self.server.main, args=[lambda doing: None])
         self.thread.start()
 

@@ -159,7 +159,7 @@ def test_a_process_killed_at_any_step_of_an_install_leaves_the_old_or_the_new_da
     assert left == {(9, 1), (header.index, 400)}
 
 
-def kill_in_child(snapshot, calls, folder):
+def kill_in_child(snapshot, calls, directory):
     """Install in a process that kills itself after so many reports of progress. Returns (index, rows) then."""
     with warnings.catch_warnings():  # of threads that other tests have left: Python 3.12 warns
         warnings.simplefilter("ignore", DeprecationWarning)
@@ -178,7 +178,7 @@ def kill_in_child(snapshot, calls, folder):
             os._exit(1)
     _, status = os.waitpid(child, 0)
     assert os.WTERMSIG(status) == signal.SIGKILL
-    found = sqlite3.connect(folder / "db.sqlite3")
+    found = sqlite3.connect(directory / "db.sqlite3")
     try:
         assert found.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
         (index,) = found.execute("SELECT applied_index FROM raftlog_appliedindex").fetchone()

@@ -1,4 +1,4 @@
-"""The folder of sitecustomize.py. A test that makes a PYTHONPATH of its own adds STARTUP to it."""
+"""The directory of sitecustomize.py. A test that makes a PYTHONPATH of its own adds STARTUP to it."""
 
 from pathlib import Path
 

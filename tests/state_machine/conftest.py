@@ -60,21 +60,21 @@ def before_any_entry(settings_of_it: dict, models=()):
         yield
 
 
-def sqlite_file(folder) -> dict:
-    name, options = folder / f"{uuid.uuid4().hex}.sqlite3", {"init_command": "PRAGMA synchronous = OFF"}
+def sqlite_file(directory) -> dict:
+    name, options = directory / f"{uuid.uuid4().hex}.sqlite3", {"init_command": "PRAGMA synchronous = OFF"}
     return {"ENGINE": "raftlog.backends.sqlite3", "NAME": str(name), "OPTIONS": options}
 
 
 @contextlib.contextmanager
-def migrated_sqlite(folder):
+def migrated_sqlite(directory):
     """A database whose tables were made by entries of the current log."""
-    with default_database(sqlite_file(folder)):
+    with default_database(sqlite_file(directory)):
         make_tables()
         yield
 
 
-def sqlite_database(folder, models=()):
-    return before_any_entry(sqlite_file(folder), models)
+def sqlite_database(directory, models=()):
+    return before_any_entry(sqlite_file(directory), models)
 
 
 def postgresql_database(models=()):

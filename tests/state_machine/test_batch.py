@@ -1,4 +1,4 @@
-"""An entry gets the same verdict in any batch as alone."""
+"""An entry gets the same apply result in any batch as alone."""
 
 import os
 import random
@@ -18,12 +18,12 @@ from tests.state_machine.log import SESSION, apply_all, dump, empty, opened, val
 from tests.state_machine.metadata.test_applied import replicated
 from tests.state_machine.warehouse import commands
 
-SEEDS = int(os.environ.get("RAFTLOG_VERDICT_SEEDS", "30"))
+SEEDS = int(os.environ.get("RAFTLOG_BATCH_SEEDS", "30"))
 LENGTH = 14
 
 
-def violate_and_mend():
-    """From entry 4 on, each entry breaks a foreign key, and the next one would mend it."""
+def violate_and_repair():
+    """From entry 4 on, each entry breaks a foreign key, and the next one would repair it."""
     log = opened()
     log.add(commands.order, item_id=100, quantity=1)  # no such item
     log.add(commands.add_row, table="item", row={"id": 100, "name": "late"})
@@ -51,13 +51,13 @@ def short(outcome):
 
 
 @pytest.mark.parametrize("sizes", [(), [1] * 14, [4, 2, 2, 2, 2, 2], [3, 2, 2, 2, 2, 2, 1], [5, 1, 8], [8, 6]], ids=str)
-def test_a_violation_that_the_next_entry_mends_is_a_violation(sqlite, sizes):
-    outcomes = apply_all(DatabaseStateMachine("default"), violate_and_mend(), sizes)
+def test_a_violation_that_the_next_entry_repairs_is_a_violation(sqlite, sizes):
+    outcomes = apply_all(DatabaseStateMachine("default"), violate_and_repair(), sizes)
     assert [short(outcome) for outcome in outcomes[1:]] == EXPECTED
 
 
 def random_entries(rng: random.Random) -> list[bytes]:
-    """Entries about few rows, so that many break or mend a reference of another one."""
+    """Entries about few rows, so that many break or repair a reference of another one."""
     log = opened()
     for number in range(LENGTH):
         pk, other, name = rng.randint(1, 3), rng.randint(1, 3), rng.choice("ab")
@@ -104,7 +104,7 @@ def run(payloads, sizes=(), mode=None):
 @pytest.mark.seeds
 @pytest.mark.parametrize("seeds", [seeds(5, first) for first in range(0, SEEDS, 5)], ids=str)
 def test_all_ways_to_cut_a_log_give_the_same_outcomes_and_databases(sqlite, seeds):
-    """The oracle runs each entry in a transaction of its own, without triggers. The COMMIT is the verdict."""
+    """The oracle runs each entry in a transaction of its own, without triggers. The COMMIT decides the result."""
     for seed in seeds:
         compare_cuts(random.Random(seed))
 
@@ -119,15 +119,15 @@ def compare_cuts(rng):
 
 
 def test_the_oracle_notices_where_nothing_watches(sqlite, monkeypatch):
-    """Without the triggers the verdicts depend on the batch. So these tests can fail."""
+    """Without the triggers the apply results depend on the batch. So these tests can fail."""
     monkeypatch.setattr(guard, "watching_triggers", lambda number, key, **_: [])
-    whole, _ = run(violate_and_mend())
-    alone, _ = run(violate_and_mend(), [1] * 14)
+    whole, _ = run(violate_and_repair())
+    alone, _ = run(violate_and_repair(), [1] * 14)
     assert whole != alone
 
 
 def test_triggers_of_the_project_keep_entries_apart_and_work_as_ever(sqlite):
-    """With a trigger in the schema, recursive_triggers stays off, and the commit of a REPLACE is its verdict."""
+    """With a trigger in the schema, recursive_triggers stays off, and the commit of a REPLACE decides its result."""
     with connection.cursor() as cursor:
         cursor.execute(
             "CREATE TRIGGER restock AFTER UPDATE ON warehouse_item BEGIN "

@@ -109,7 +109,7 @@ def test_hooks_and_effects_change_no_schema(propose, caplog):
     assert logged_errors(caplog) == ["NotReplicable"] * 2
 
 
-def test_a_command_under_another_role_gets_an_automatic_key_and_keeps_its_role(other):
+def test_a_command_under_another_role_gets_an_auto_increment_key_and_keeps_its_role(other):
     other.execute("GRANT USAGE ON SCHEMA public TO pg_monitor; GRANT ALL ON warehouse_item TO pg_monitor")
     assert commands.add_item_as.propose(role="pg_monitor") == [1, "pg_monitor"]
 

@@ -53,11 +53,11 @@ def as_user(uid, gid, work):
 
 
 @pytest.mark.parametrize(
-    ("folder_mode", "mask", "expected"),
+    ("directory_mode", "mask", "expected"),
     [(0o755, 0o022, 0o640), (0o755, 0o077, 0o600), (0o775, 0o022, 0o660), (0o777, 0o000, 0o660)],
 )
-def test_other_users_have_no_rights_to_a_new_database(tmp_path, folder_mode, mask, expected):
-    tmp_path.chmod(folder_mode)
+def test_other_users_have_no_rights_to_a_new_database(tmp_path, directory_mode, mask, expected):
+    tmp_path.chmod(directory_mode)
     with umask(mask):
         make_database(f"{tmp_path}/db")
     assert mode_of(tmp_path / "db") == expected
@@ -83,8 +83,8 @@ def test_a_lock_file_is_for_those_who_may_write_the_database(tmp_path, database_
 
 @pytest.fixture
 def site():
-    """A folder of the user APP and the group SITE, which all users can reach. Pytest's own folders admit one user
-    only."""
+    """A directory of the user APP and the group SITE, which all users can reach. Pytest's own directories admit one
+    user only."""
     with tempfile.TemporaryDirectory() as name:
         os.chown(name, APP, SITE)
         os.chmod(name, 0o775)
@@ -92,7 +92,7 @@ def site():
 
 
 @as_root
-def test_the_web_server_s_user_writes_and_a_stranger_cannot_hold_the_write_lock(site):
+def test_the_web_server_s_user_writes_and_another_user_cannot_hold_the_write_lock(site):
     database, lock = f"{site}/db", f"{site}/db-write-lock"
 
     def lock_it():
@@ -108,12 +108,12 @@ def test_the_web_server_s_user_writes_and_a_stranger_cannot_hold_the_write_lock(
 
 @as_root
 def test_the_nodes_socket_is_open_to_the_group_and_to_no_other_user(site):
-    database, folder = f"{site}/db", site / "raft"
-    path = folder / "node.sock"
+    database, directory = f"{site}/db", site / "raft"
+    path = directory / "node.sock"
 
     def serve():
         make_database(database)
-        RealFileSystem().make_directory(str(folder))
+        RealFileSystem().make_directory(str(directory))
         with umask(0o177), socket.socket(socket.AF_UNIX) as server:
             server.bind(str(path))
         share_socket(path, database)
@@ -124,12 +124,12 @@ def test_the_nodes_socket_is_open_to_the_group_and_to_no_other_user(site):
 
     assert as_user(APP, SITE, serve)
     assert as_user(WEB, SITE, connect)
-    assert not as_user(WEB, SITE, lambda: os.listdir(folder))
+    assert not as_user(WEB, SITE, lambda: os.listdir(directory))
     assert not as_user(STRANGER, STRANGER, connect)
 
 
 @as_root
-def test_files_that_root_makes_belong_to_the_owner_of_their_folder(site):
+def test_files_that_root_makes_belong_to_the_owner_of_their_directory(site):
     disk = RealFileSystem()
     disk.make_directory(f"{site}/raft")
     disk.create(f"{site}/raft/file", 512).close()

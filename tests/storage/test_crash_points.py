@@ -7,8 +7,7 @@ import json
 
 import pytest
 
-from raftlog.storage import data_directory as folder
-from raftlog.storage import hard_state, recovery, segment, segmented_log
+from raftlog.storage import data_directory, hard_state, recovery, segment, segmented_log
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.hard_state import HARD_STATE_SLOTS
 from raftlog.storage.log_base import BASE_SLOTS
@@ -86,7 +85,7 @@ def test_recovery_that_leaves_a_torn_tail_in_place_is_found(monkeypatch):
     assert_found("not a record's beginning")
 
 
-def test_recovery_that_does_not_write_the_last_group_anew_is_found(monkeypatch):
+def test_recovery_that_does_not_rewrite_the_last_group_is_found(monkeypatch):
     """After a failed sync its pages count as clean. So another sync makes nothing durable unless they are written
     again."""
 
@@ -151,7 +150,7 @@ def test_reset_that_removes_before_its_segment_is_published_is_found(monkeypatch
 
     def publish(filesystem, directory, sequence, first_index):
         for name in filesystem.list_directory(directory):
-            parsed = folder.parse_segment_name(name)
+            parsed = data_directory.parse_segment_name(name)
             if parsed is not None and resets:
                 filesystem.remove(f"{directory}/{name}")
         return original(filesystem, directory, sequence, first_index)

@@ -9,7 +9,7 @@ import pytest
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import LogDamaged, StorageError
-from raftlog.storage import data_directory as folder
+from raftlog.storage import data_directory
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.log_base import BASE_SLOTS, BaseRecord
 from tests.simulation.crash_disk import CrashDisk
@@ -63,7 +63,7 @@ def test_flip_of_any_byte_is_refused_or_harmless(disk):
     refused = harmless = 0
     for name in disk.list_directory("d"):
         path = f"d/{name}"
-        step = 131 if name == folder.BASE else 31  # the base is nearly all zeros
+        step = 131 if name == data_directory.BASE else 31  # the base is nearly all zeros
         for at in range(rng.randrange(31), len(data_of(disk, path)), step):
             damaged = copy_of(disk)
             data_of(damaged, path)[at] ^= 1 << rng.randrange(8)
@@ -185,7 +185,7 @@ def test_random_bytes_in_place_of_a_file_are_refused(disk):
 
 def test_damage_in_a_sealed_segment_is_found_when_it_is_read(disk):
     damaged = copy_of(disk)
-    first = f"d/{folder.segment_name(sequence=1, first_index=1)}"
+    first = f"d/{data_directory.segment_name(sequence=1, first_index=1)}"
     data_of(damaged, first)[SECTOR_BYTES + 70] ^= 4
     storage = opened("d", filesystem=damaged)
     with pytest.raises(LogDamaged, match="entries from 1 on"):
@@ -209,7 +209,7 @@ def compacted_disk():
 
 
 def buckets_of(disk):
-    data = data_of(disk, f"d/{folder.BASE}")
+    data = data_of(disk, f"d/{data_directory.BASE}")
     return sorted(range(2), key=lambda number: BASE_SLOTS.decode(bytes(data[number * SLOT_BYTES :]))[0])
 
 
@@ -217,17 +217,17 @@ def test_a_base_by_which_segments_were_removed_is_refused_when_its_slot_is_damag
     """The older slot needs a segment that is gone."""
     disk, _ = compacted_disk()
     older, newer = buckets_of(disk)
-    data_of(disk, f"d/{folder.BASE}")[newer * SLOT_BYTES + 40] ^= 1
+    data_of(disk, f"d/{data_directory.BASE}")[newer * SLOT_BYTES + 40] ^= 1
     with pytest.raises(LogDamaged, match="is missing; the log begins in it"):
         opened("d", filesystem=disk)
     disk, base = compacted_disk()
-    data_of(disk, f"d/{folder.BASE}")[older * SLOT_BYTES + 40] ^= 1
+    data_of(disk, f"d/{data_directory.BASE}")[older * SLOT_BYTES + 40] ^= 1
     assert opened("d", filesystem=disk).log.base == base
 
 
 def test_both_slots_of_the_base_damaged_are_refused():
     disk, _ = compacted_disk()
-    data = data_of(disk, f"d/{folder.BASE}")
+    data = data_of(disk, f"d/{data_directory.BASE}")
     data[:] = bytes(len(data))
     with pytest.raises(LogDamaged, match="neither slot is valid"):
         opened("d", filesystem=disk)
@@ -235,13 +235,13 @@ def test_both_slots_of_the_base_damaged_are_refused():
 
 def test_a_missing_base_is_refused():
     disk, _ = compacted_disk()
-    disk.remove(f"d/{folder.BASE}")
+    disk.remove(f"d/{data_directory.BASE}")
     with pytest.raises(LogDamaged, match="not known where the log begins"):
         opened("d", filesystem=disk)
 
 
 def test_a_reset_whose_slot_is_damaged_is_refused():
-    """Else the old log would go on with entries of the new one."""
+    """Else the old log would continue with entries of the new one."""
     disk = CrashDisk()
     storage = opened("d", filesystem=disk)
     storage.log.append(batch(1, count=10))
@@ -251,7 +251,7 @@ def test_a_reset_whose_slot_is_damaged_is_refused():
     storage.log.reset_to(LogBase(index=10, term=7))
     state = states[0]  # both logs are there
     _, newer = buckets_of(state)
-    data_of(state, f"d/{folder.BASE}")[newer * SLOT_BYTES + 40] ^= 1
+    data_of(state, f"d/{data_directory.BASE}")[newer * SLOT_BYTES + 40] ^= 1
     with pytest.raises(LogDamaged):
         opened("d", filesystem=state)
 

@@ -1,4 +1,4 @@
-"""A folder has one owner and one identity, is made whole or not at all, and its errors say what is wrong."""
+"""A directory has one owner and one identity, is made whole or not at all, and its errors say what is wrong."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_second_owner_is_refused_naming_the_first(tmp_path):
     opened(tmp_path).close()
 
 
-def test_a_refused_start_gives_the_folder_back(tmp_path):
+def test_a_refused_start_gives_the_directory_back(tmp_path):
     opened(tmp_path).close()
     with pytest.raises(IdentityMismatch):
         opened(tmp_path, node_id="n2")
@@ -70,7 +70,7 @@ def test_identity_mismatch_names_both_values(tmp_path, options, names):
     assert all(name in str(caught.value) for name in names)
 
 
-def test_unknown_cluster_is_no_mismatch(tmp_path):
+def test_unknown_cluster_is_not_a_mismatch(tmp_path):
     opened(tmp_path, cluster="shop").close()
     opened(tmp_path).close()
 
@@ -183,7 +183,7 @@ def test_the_name_of_a_segment_has_its_sequence_and_first_index():
     assert parse_segment_name(segment_name(sequence=3, first_index=41) + ".new") is None
 
 
-def test_an_unknown_cluster_fits_any_folder(tmp_path):
+def test_an_unknown_cluster_fits_any_directory(tmp_path):
     storage = opened(tmp_path)
     check_identity("x", storage.metadata, node_id="n1", cluster="anything", cluster_id="anything")
     storage.close()

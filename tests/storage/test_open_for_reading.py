@@ -45,6 +45,6 @@ def test_reading_changes_no_byte(tmp_path, storage):
     assert {file.name: file.read_bytes() for file in tmp_path.iterdir()} == before
 
 
-def test_a_missing_folder_raises_file_not_found(tmp_path):
+def test_a_missing_directory_raises_file_not_found(tmp_path):
     with pytest.raises(FileNotFoundError):
         open_for_reading(tmp_path / "none")

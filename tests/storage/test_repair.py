@@ -1,4 +1,4 @@
-"""A repair cuts a damaged folder before the damage, keeps everything aside, and keeps the node from voting."""
+"""A repair cuts a damaged directory before the damage, keeps everything aside, and keeps the node from voting."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from raftlog.consensus.log_base import LogBase
 from raftlog.consensus.state import HardState
 from raftlog.exceptions import LogDamaged
-from raftlog.storage import data_directory as folder
+from raftlog.storage import data_directory
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.repair import execute_plan, plan_repair
 from tests.simulation.crash_disk import CrashDisk
@@ -41,7 +41,7 @@ def flip(filesystem, path, at):
 
 
 def test_every_damage_is_repaired_or_reported_as_beyond_repair(disk):
-    """Flip a byte anywhere. Entries before the cut are whole, the others are aside, and the folder has a recovery
+    """Flip a byte anywhere. Entries before the cut are whole, the others are aside, and the directory has a recovery
     id."""
     whole = entries_of(copy_of(disk))
     rng = random.Random(7)
@@ -131,14 +131,14 @@ def test_a_log_without_one_segment_is_cut_before_it(disk):
     second = sorted(name for name in disk.list_directory("d") if name.endswith(".segment"))[1]
     damaged.names.pop(f"d/{second}")
     plan = repair(damaged)
-    assert plan.cut_from <= folder.parse_segment_name(second)[1]
+    assert plan.cut_from <= data_directory.parse_segment_name(second)[1]
     assert len(plan.moved) >= 2
     assert len(entries_of(damaged)) == plan.cut_from - 1
 
 
-def test_a_folder_goes_on_after_its_repair(disk):
+def test_a_directory_continues_after_its_repair(disk):
     damaged = copy_of(disk)
-    flip(damaged, f"d/{folder.segment_name(sequence=1, first_index=1)}", SECTOR_BYTES + 80)
+    flip(damaged, f"d/{data_directory.segment_name(sequence=1, first_index=1)}", SECTOR_BYTES + 80)
     repair(damaged)
     storage = opened("d", filesystem=damaged)
     assert storage.log.last_index == 0
@@ -154,7 +154,7 @@ def test_a_folder_goes_on_after_its_repair(disk):
 
 def test_a_second_repair_gets_another_recovery_id(disk):
     damaged = copy_of(disk)
-    first = f"d/{folder.segment_name(sequence=1, first_index=1)}"
+    first = f"d/{data_directory.segment_name(sequence=1, first_index=1)}"
     flip(damaged, newest(disk), SECTOR_BYTES + 60)
     repair(damaged)
     flip(damaged, first, SECTOR_BYTES + 80)
@@ -163,7 +163,7 @@ def test_a_second_repair_gets_another_recovery_id(disk):
     assert opened("d", filesystem=damaged).hard_state.load().recovery_id == 8
 
 
-def test_a_whole_folder_needs_no_repair(disk):
+def test_a_whole_directory_needs_no_repair(disk):
     plan = plan_repair(copy_of(disk), "d")
     assert not plan.is_needed
     with pytest.raises(ValueError, match="nothing is wrong"):
@@ -174,8 +174,8 @@ class PowerCut(Exception):
     pass
 
 
-def test_every_crash_of_a_repair_leaves_a_folder_that_is_refused_or_repaired(disk):
-    """A folder that may have been changed has a recovery id."""
+def test_every_crash_of_a_repair_leaves_a_directory_that_is_refused_or_repaired(disk):
+    """A directory that may have been changed has a recovery id."""
     damaged = copy_of(disk)
     segments = sorted(name for name in disk.list_directory("d") if name.endswith(".segment"))
     flip(damaged, f"d/{segments[1]}", SECTOR_BYTES + 80)
@@ -212,7 +212,7 @@ def test_every_crash_of_a_repair_leaves_a_folder_that_is_refused_or_repaired(dis
     assert states > 40
 
 
-def test_a_log_of_which_nothing_is_left_begins_anew_after_its_base(disk):
+def test_a_log_of_which_nothing_is_left_starts_over_after_its_base(disk):
     for keep_base in (True, False):
         damaged = copy_of(disk)
         storage = opened("d", filesystem=damaged)
@@ -248,8 +248,8 @@ def test_damage_at_or_before_the_base_leaves_nothing_after_it(disk):
     assert f"d/damaged-1/{path.removeprefix('d/')}" in damaged.names
 
 
-def test_a_log_that_begins_anew_keeps_no_segment_of_an_unfinished_compaction():
-    """Such a segment would leave a gap before the new one, and the repaired folder would be refused."""
+def test_a_log_that_starts_over_keeps_no_segment_of_an_unfinished_compaction():
+    """Such a segment would leave a gap before the new one, and the repaired directory would be refused."""
     disk = CrashDisk()
     storage = opened("d", filesystem=disk)
     for index in range(1, 100, 10):

@@ -11,7 +11,7 @@ from tests.simulation.crash_disk import CrashDisk
 from tests.storage.helpers import batch, opened, powered_off
 
 
-def test_full_disk_leaves_the_log_as_it_was_and_goes_on_later():
+def test_full_disk_leaves_the_log_as_it_was_and_continues_later():
     disk = CrashDisk()
     storage = opened("d", filesystem=disk)
     storage.log.append(batch(1, count=3))

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from raftlog.consensus.state import HardState
-from raftlog.storage import data_directory as folder
+from raftlog.storage import data_directory
 from raftlog.storage.filesystem import SECTOR_BYTES
 from raftlog.storage.record import SECTOR_DATA
 from raftlog.storage.verify import Checked, Finding, check_directory, still_found, total_bytes
@@ -22,7 +22,7 @@ def findings(filesystem, directory="d"):
     return [seen for seen in check_directory(filesystem, directory) if isinstance(seen, Finding)]
 
 
-def test_a_whole_folder_has_no_findings_and_every_entry_is_read(disk):
+def test_a_whole_directory_has_no_findings_and_every_entry_is_read(disk):
     log = opened("d", filesystem=copy_of(disk)).log
     seen = list(check_directory(disk, "d"))
     assert not [each for each in seen if isinstance(each, Finding)]
@@ -56,7 +56,7 @@ def test_every_flipped_byte_is_found_or_changes_no_contents(disk):
 def test_verification_finds_damage_that_a_start_does_not_read(disk):
     """The body of a sealed segment is not read at start-up."""
     damaged = copy_of(disk)
-    path = f"d/{folder.segment_name(sequence=1, first_index=1)}"
+    path = f"d/{data_directory.segment_name(sequence=1, first_index=1)}"
     data_of(damaged, path)[SECTOR_BYTES + 70] ^= 4
     (found,) = findings(damaged)
     assert (found.path, found.offset, found.is_in_use) == (path, SECTOR_BYTES, False)
@@ -137,7 +137,7 @@ def test_the_owner_finds_a_hole_in_its_open_segment(tmp_path, storage):
     assert (found.offset, found.is_in_use) == (3 * SECTOR_BYTES, False)
 
 
-def test_a_record_that_is_being_written_is_no_finding(tmp_path, storage):
+def test_a_record_that_is_being_written_is_not_a_finding(tmp_path, storage):
     storage.log.append(batch(1, count=3, size=600))
     storage.log.sync()
     path = storage.log._open.path

@@ -30,9 +30,9 @@ class Suite:
 
     name: str
     arguments: Sequence[str]  # for the Python interpreter
-    folder: Path = ROOT
+    directory: Path = ROOT
     environment: Mapping[str, str] = field(default_factory=dict)
-    path: Sequence[Path] = ()  # folders to import from, before raftlog's
+    path: Sequence[Path] = ()  # directories to import from, before raftlog's
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -52,10 +52,10 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="only the JSON object")
 
 
-def fetch(requirement: str, folder: Path) -> Path:
+def fetch(requirement: str, directory: Path) -> Path:
     """Unpack a source distribution, by pip."""
     name = requirement.partition("==")[0]
-    target = folder / f"sdist-{name}"
+    target = directory / f"sdist-{name}"
     command = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--no-binary", name, "-d", str(target)]
     done = subprocess.run([*command, requirement], capture_output=True, text=True, check=False)
     if done.returncode:
@@ -67,16 +67,16 @@ def fetch(requirement: str, folder: Path) -> Path:
 
 
 def compare_all(
-    suites: Sequence[Suite], options: argparse.Namespace, folder: Path, expected: Mapping[str, str]
+    suites: Sequence[Suite], options: argparse.Namespace, directory: Path, expected: Mapping[str, str]
 ) -> dict[str, Any]:
     """Run each suite on both backends. `expected` maps tests that may differ to the reasons."""
     if options.log == "inline" and options.engine != "sqlite3":
         raise SystemExit("--log inline has replicas to compare with on sqlite3 only; use the nodes")
     report: dict[str, Any] = {"engine": options.engine, "log": options.log, "django": django.get_version()}
     report |= {"ran": 0, "passed": 0, "differences": [], "expected_differences": [], "entries": 0, "rows": 0}
-    report |= {"comparisons": 0, "equal": True, "unequal": [], "failing_alike": {}, "seconds": {}}
+    report |= {"comparisons": 0, "equal": True, "unequal": [], "failing_identically": {}, "seconds": {}}
     with ThreadPoolExecutor(options.workers) as pool:
-        runs = {pool.submit(run_both, suite, options, folder): suite for suite in suites}
+        runs = {pool.submit(run_both, suite, options, directory): suite for suite in suites}
         for number, done in enumerate(as_completed(runs), 1):
             suite = runs[done]
             stock, ours = done.result()
@@ -94,12 +94,12 @@ def compare_all(
     return report
 
 
-def run_both(suite: Suite, options: argparse.Namespace, folder: Path) -> tuple[dict, dict]:
-    return run(suite, "stock", options, folder), run(suite, "raftlog", options, folder)
+def run_both(suite: Suite, options: argparse.Namespace, directory: Path) -> tuple[dict, dict]:
+    return run(suite, "stock", options, directory), run(suite, "raftlog", options, directory)
 
 
-def run(suite: Suite, engine: str, options: argparse.Namespace, folder: Path) -> dict[str, Any]:
-    with tempfile.TemporaryDirectory(dir=folder, prefix=f"{suite.name[:20]}-{engine}-") as databases:
+def run(suite: Suite, engine: str, options: argparse.Namespace, directory: Path) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory(dir=directory, prefix=f"{suite.name[:20]}-{engine}-") as databases:
         result = Path(databases, "result.json")
         environment = {
             **os.environ,
@@ -108,7 +108,7 @@ def run(suite: Suite, engine: str, options: argparse.Namespace, folder: Path) ->
             "SUITE_VENDOR": options.engine,
             "SUITE_LOG": options.log,
             "SUITE_MEMORY": "1" if options.memory else "0",
-            "SUITE_FOLDER": databases,
+            "SUITE_DIRECTORY": databases,
             "SUITE_RESULT": str(result),
             "TMPDIR": databases,
             "PYTHONPATH": os.pathsep.join(map(str, [*suite.path, ROOT / "tests" / "suites", ROOT, STARTUP])),
@@ -118,7 +118,7 @@ def run(suite: Suite, engine: str, options: argparse.Namespace, folder: Path) ->
         done = subprocess.run(
             command,
             env=environment,
-            cwd=suite.folder,
+            cwd=suite.directory,
             capture_output=True,
             text=True,
             timeout=options.timeout,
@@ -143,7 +143,7 @@ def compare(name: str, stock: dict, ours: dict, report: dict[str, Any], expected
         before, after = stock["outcomes"].get(test, "not run"), ours["outcomes"].get(test, "not run")
         if before.partition(":")[0] == after.partition(":")[0]:
             if before.startswith(("failed", "error")):
-                report["failing_alike"][test] = after
+                report["failing_identically"][test] = after
             continue
         difference = {"test": test, "stock": before, "ours": after}
         if test in expected:

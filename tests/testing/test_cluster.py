@@ -156,13 +156,13 @@ def test_a_cluster_starts_within_a_second_and_leaves_no_thread_and_no_database(r
     with Cluster(3) as cluster:
         assert time.process_time() - began < 1.0  # CPU time, because the machine may be busy
         assert names() == []
-        folder = cluster.path("a").parent
+        directory = cluster.path("a").parent
     assert connections["default"] is before
     assert {thread for thread in set(threading.enumerate()) - threads if "raftlog-" in thread.name} == set()
-    assert not folder.exists()
+    assert not directory.exists()
 
 
-def test_a_name_that_is_no_node_is_refused(raft_cluster):
+def test_a_name_that_is_not_a_node_is_refused(raft_cluster):
     cluster = raft_cluster(nodes=3)
     with pytest.raises(ValueError, match="there is no node 'x'; the nodes are a, b, c"):
         cluster.kill("x")

@@ -1,4 +1,4 @@
-"""raft_inline: commands apply at once, in the test's own transaction, with the log's verdicts."""
+"""raft_inline: commands apply at once, in the test's own transaction, with the same results as through the log."""
 
 import contextlib
 import datetime
@@ -80,7 +80,7 @@ def test_a_proposed_command_is_applied_at_once_and_recorded(inline):
     assert raftlog.outcome(second.proposal_id) == 3
 
 
-def test_a_failure_is_the_verdict_of_the_log_and_undoes_the_commands_changes(inline, new_command):
+def test_a_failure_is_the_apply_result_and_undoes_the_commands_changes(inline, new_command):
     add_item.propose(name="tea", stock=1)
     with pytest.raises(OutOfStock, match="1 left"):
         take.propose(name="tea", quantity=2)
@@ -154,7 +154,7 @@ def test_hooks_and_effects_of_a_command_run_after_it(inline, new_command):
 
 
 def test_hooks_and_effects_may_change_rows_only_where_a_node_lets_them(inline, new_command, caplog):
-    """raftlog's backends refuse such rows. The next hook and the test go on."""
+    """raftlog's backends refuse such rows. The next hook and the test continue."""
     seen = []
 
     def careless(ctx) -> None:

@@ -130,10 +130,10 @@ def project():
     """Returns a function that writes the project. Afterwards, nothing may have connected to the node's socket."""
     # The path of tmp_path may be too long for a socket.
     with tempfile.TemporaryDirectory() as name, closing(socket.socket(socket.AF_UNIX)) as node:
-        folder = Path(name)
+        directory = Path(name)
 
         def write(kind, raftlog):
-            database = {"ENGINE": "raftlog.backends.sqlite3", "NAME": str(folder / "real.sqlite3")}
+            database = {"ENGINE": "raftlog.backends.sqlite3", "NAME": str(directory / "real.sqlite3")}
             if kind == "file":
                 database["TEST"] = {"NAME": "test.sqlite3"}
             elif kind == "postgresql":
@@ -141,25 +141,25 @@ def project():
                 database["TEST"] = {"NAME": f"test_project_{secrets.token_hex(4)}"}
             own = f"DATABASES = {{'default': {database!r}}}\n" + (f"RAFTLOG = {raftlog!r}\n" if raftlog else "")
             for path, text in (FILES | {"settings.py": FILES["settings.py"] + own}).items():
-                (folder / path).parent.mkdir(exist_ok=True)
-                (folder / path).write_text(text)
-            return folder
+                (directory / path).parent.mkdir(exist_ok=True)
+                (directory / path).write_text(text)
+            return directory
 
-        (folder / "real.sqlite3").touch()
-        (folder / "raft").mkdir()
-        node.bind(str(folder / "raft" / "node.sock"))
+        (directory / "real.sqlite3").touch()
+        (directory / "raft").mkdir()
+        node.bind(str(directory / "raft" / "node.sock"))
         node.listen()
         node.setblocking(False)
         yield write
         with pytest.raises(BlockingIOError):
             node.accept()
-        assert [path.name for path in (folder / "raft").iterdir()] == ["node.sock"]
-        assert b"shop_item" not in (folder / "real.sqlite3").read_bytes()
-        assert not list(folder.glob("test*.sqlite3*"))
+        assert [path.name for path in (directory / "raft").iterdir()] == ["node.sock"]
+        assert b"shop_item" not in (directory / "real.sqlite3").read_bytes()
+        assert not list(directory.glob("test*.sqlite3*"))
 
 
-def assert_passes(folder, count, *arguments):
-    ran = run(folder, "-m", "django", "test", "--settings=settings", "--noinput", *arguments)
+def assert_passes(directory, count, *arguments):
+    ran = run(directory, "-m", "django", "test", "--settings=settings", "--noinput", *arguments)
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert f"Ran {count} test" in ran.stderr
 
@@ -170,11 +170,11 @@ def test_djangos_runner_in_parallel(project, kind, raftlog):
 
 
 def test_a_database_that_was_kept_is_used_again(project):
-    folder = project("file", None)
+    directory = project("file", None)
     for _ in range(2):
-        assert_passes(folder, 2, "--keepdb", "shop.tests.RolledBack")
-    (folder / "test.sqlite3").unlink()
-    for path in folder.glob("test.sqlite3-*"):
+        assert_passes(directory, 2, "--keepdb", "shop.tests.RolledBack")
+    (directory / "test.sqlite3").unlink()
+    for path in directory.glob("test.sqlite3-*"):
         path.unlink()
 
 

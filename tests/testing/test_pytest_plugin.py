@@ -26,7 +26,7 @@ USE_TZ = True
 """
 
 
-BATTERIES = """
+CONTRIB_APPS = """
 import pytest
 from django.db import transaction
 from raftlog.contrib import locks, sequences
@@ -55,22 +55,22 @@ def test_cluster(raft_cluster):
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("project")
-    (folder / "shop").mkdir()
-    (folder / "shop" / "__init__.py").touch()
-    (folder / "settings.py").write_text(SETTINGS)
-    (folder / "pytest.ini").write_text("[pytest]\npython_files = test_*.py\n")
-    (folder / "batteries.py").write_text(BATTERIES)
+    directory = tmp_path_factory.mktemp("project")
+    (directory / "shop").mkdir()
+    (directory / "shop" / "__init__.py").touch()
+    (directory / "settings.py").write_text(SETTINGS)
+    (directory / "pytest.ini").write_text("[pytest]\npython_files = test_*.py\n")
+    (directory / "contrib_apps.py").write_text(CONTRIB_APPS)
     for name, text in FILES.findall(PAGE.read_text()):
-        (folder / name).write_text(text)
-    return folder
+        (directory / name).write_text(text)
+    return directory
 
 
-def run(folder, *arguments, **environment):
+def run(directory, *arguments, **environment):
     return subprocess.run(
         [sys.executable, *arguments],
-        cwd=folder,
-        env={**os.environ, "PYTHONPATH": f"{ROOT}:{folder}:{STARTUP}", **environment},
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": f"{ROOT}:{directory}:{STARTUP}", **environment},
         capture_output=True,
         text=True,
         timeout=300,
@@ -78,11 +78,11 @@ def run(folder, *arguments, **environment):
     )
 
 
-def run_pytest(folder, *arguments):
+def run_pytest(directory, *arguments):
     # pytest finds the plugin only if this checkout is installed, with its present entry points.
     is_found = "raftlog" in {entry.name for entry in importlib.metadata.entry_points(group="pytest11")}
     plugin = [] if is_found else ["-p", "raftlog.testing.pytest_plugin"]
-    return run(folder, "-m", "pytest", "-p", "no:cacheprovider", *plugin, *arguments)
+    return run(directory, "-m", "pytest", "-p", "no:cacheprovider", *plugin, *arguments)
 
 
 def test_the_examples_of_the_page_pass_under_pytest(project):
@@ -92,8 +92,8 @@ def test_the_examples_of_the_page_pass_under_pytest(project):
     assert f"{written} passed" in ran.stdout
 
 
-def test_batteries_work_with_both_fixtures(project):
-    ran = run_pytest(project, "--ds=settings", "-W", "error", "-o", "python_files=batteries.py", "batteries.py")
+def test_contrib_apps_work_with_both_fixtures(project):
+    ran = run_pytest(project, "--ds=settings", "-W", "error", "-o", "python_files=contrib_apps.py", "contrib_apps.py")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert "2 passed" in ran.stdout
 

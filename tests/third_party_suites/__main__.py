@@ -36,39 +36,41 @@ def main() -> int:
         default=",".join(DISTRIBUTIONS),
         help="comma-separated; or wagtail, wagtail_search (default: %(default)s)",
     )
-    parser.add_argument("--tests", default="", help="of one suite: only this file or folder, from where its tests are")
+    parser.add_argument(
+        "--tests", default="", help="of one suite: only this file or directory, from where its tests are"
+    )
     add_options(parser)
     options = parser.parse_args()
     names = options.suites.split(",")
     if unknown := sorted(set(names) - {*DISTRIBUTIONS, *WAGTAIL}):
         parser.error(f"unknown suites {', '.join(unknown)}; there are {', '.join([*DISTRIBUTIONS, *WAGTAIL])}")
-    with tempfile.TemporaryDirectory(prefix="third_party_suites") as folder:
-        suites = [suite(name, source_of(name, Path(folder)), options.tests) for name in names]
-        return finish(compare_all(suites, options, Path(folder), DIFFERS))
+    with tempfile.TemporaryDirectory(prefix="third_party_suites") as directory:
+        suites = [suite(name, source_of(name, Path(directory)), options.tests) for name in names]
+        return finish(compare_all(suites, options, Path(directory), DIFFERS))
 
 
-def source_of(name: str, folder: Path) -> Path:
+def source_of(name: str, directory: Path) -> Path:
     if name in DISTRIBUTIONS:
-        return fetch(DISTRIBUTIONS[name], folder)
+        return fetch(DISTRIBUTIONS[name], directory)
     (wagtail,) = (package for package in PACKAGES if package.name == "wagtail")
-    return install(wagtail if name == "wagtail" else replace(wagtail, requirement=WAGTAIL_WITH_SEARCH), folder)
+    return install(wagtail if name == "wagtail" else replace(wagtail, requirement=WAGTAIL_WITH_SEARCH), directory)
 
 
 def suite(name: str, source: Path, tests: str) -> Suite:
     if name == "guardian":
         return pytest_suite(name, source, f"guardian/testapp/tests/{tests}", "suite_child.settings_guardian")
     if name == "reversion":
-        folder = source / "tests"
-        return pytest_suite(name, folder, f"test_app/tests/{tests}", "suite_child.settings_reversion", source)
+        directory = source / "tests"
+        return pytest_suite(name, directory, f"test_app/tests/{tests}", "suite_child.settings_reversion", source)
     if name in WAGTAIL:
         paths = " ".join(f"wagtail/{each}" for each in (tests or WAGTAIL[name]).split())
         return pytest_suite(name, source, paths, f"suite_child.settings_{name}")
     return pytest_suite(name, source, f"tests/{tests}", "")  # the suite's conftest makes the settings
 
 
-def pytest_suite(name: str, folder: Path, tests: str, settings: str, *path: Path) -> Suite:
+def pytest_suite(name: str, directory: Path, tests: str, settings: str, *path: Path) -> Suite:
     arguments = ["-m", "pytest", "-q", "-p", "suite_child.pytest_plugin", "-p", "no:cacheprovider", *tests.split()]
-    return Suite(name, arguments, folder, {"DJANGO_SETTINGS_MODULE": settings}, (folder, *path))
+    return Suite(name, arguments, directory, {"DJANGO_SETTINGS_MODULE": settings}, (directory, *path))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
 """One client process of a torture run that proposes commands. clients.py starts it, and records.py reads its file.
 
 `python -m tests.torture.client` gets a Work as JSON on stdin's first line. It prints nothing.
-The process uses the local socket of one node at a time, as a web worker does. If that node does not answer, it goes on
-with another one. A proposal keeps its session and sequence over all attempts, so it is safe to send the same bytes
-again. The process works until its stdin ends.
+The process uses the local socket of one node at a time, as a web worker does. If that node does not answer, it
+continues with another one. A proposal keeps its session and sequence over all attempts, so it is safe to send the same
+bytes again. The process works until its stdin ends.
 """
 
 from __future__ import annotations

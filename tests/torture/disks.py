@@ -37,7 +37,7 @@ class Disks:
         self._set(node_id, "disk_slow", {"sync": {"delay": seconds}})
 
     def stall(self, node_id: str) -> None:
-        """Make every sync hang until mend()."""
+        """Make every sync hang until repair()."""
         self._set(node_id, "disk_stall", {"sync": {"stall": True}})
 
     def fail_sync(self, node_id: str) -> None:
@@ -47,8 +47,8 @@ class Disks:
         self._faults[node_id][name] = fault
         self._write(node_id)
 
-    def mend(self, node_id: str, fault: str) -> None:
-        """End one fault: "disk_full", "disk_slow", "disk_stall" or "fsync_fails". Others of the same disk go on."""
+    def repair(self, node_id: str, fault: str) -> None:
+        """End one fault: "disk_full", "disk_slow", "disk_stall" or "fsync_fails". Others of the same disk continue."""
         if self._faults[node_id].pop(fault, None) is not None:
             self._write(node_id)
 

@@ -57,9 +57,9 @@ class Machines:
 
     def start_clone(self, node_id: str) -> None:
         """Start the copy of the machine beside the original."""
-        node, folder = self._cluster[node_id], self._copies / node_id
-        options = node.options | {"DATA_DIR": str(folder / "raft"), "BIND": f":{free_ports(1)[0]}"}
-        clone = self._clones[node_id] = NodeProcess(options, folder, node.command, node.environment)
+        node, directory = self._cluster[node_id], self._copies / node_id
+        options = node.options | {"DATA_DIR": str(directory / "raft"), "BIND": f":{free_ports(1)[0]}"}
+        clone = self._clones[node_id] = NodeProcess(options, directory, node.command, node.environment)
         clone.start()
 
     def end_clone(self, node_id: str) -> None:

@@ -36,7 +36,7 @@ TURNING: Final = {
 CLIENT_FAULTS: Final = ("kill_client", "pause_client", "pause_holder")
 # By how many seconds a clock may be wrong.
 CLOCK_ERRORS: Final = (-3600.0, -600.0, 600.0, 3600.0, 10 * 365 * 86400.0)
-# How long a node may go on with an fsync that fails, while the cluster takes writes. Seconds.
+# How long a node may continue with an fsync that fails, while the cluster takes writes. Seconds.
 MUST_STOP_WITHIN: Final = 20.0
 
 
@@ -305,7 +305,7 @@ class Nemesis:
             if self._has(name, family):
                 continue  # the node has another fault of this kind
             if family.startswith("disk"):
-                self._disks.mend(name, family)
+                self._disks.repair(name, family)
                 if name in self._down and not self._has(name, "kill"):
                     self._restart(name)
             elif family in self._ends:
@@ -325,7 +325,7 @@ class Nemesis:
         self._down.discard(name)
         node = self._cluster[name]
         if not node.is_running:
-            self._disks.mend(name, "fsync_fails")
+            self._disks.repair(name, "fsync_fails")
             self._must_stop.discard(name)
             self.restarts += 1
             node.start()
@@ -357,7 +357,7 @@ class Nemesis:
                     f"node {name} still runs after {MUST_STOP_WITHIN:g} s in which its fsync failed and commands were "
                     f"applied; it printed last:\n{self._cluster[name].output(15)}"
                 )
-            self._disks.mend(name, "fsync_fails")
+            self._disks.repair(name, "fsync_fails")
 
 
 def _ended_by_itself(node: NodeProcess, code: int | None) -> str:

@@ -33,7 +33,7 @@ class Judgement:
     """The result for the transactions of one run. `problems` lists the broken promises."""
 
     ledger: Ledger
-    serializable: serializability.Verdict
+    serializable: serializability.CheckResult
     conflicts: int
     longest: float  # seconds, of one call
     problems: list[str] = field(default_factory=list)
@@ -49,8 +49,8 @@ def judge(calls: Sequence[Call], database: Path, at: float, strikes: Sequence[St
     ledger = ledger_of(in_ledger, final.markers(), "transactions")
     transactions = history(calls, final)
     transactions.append(Transaction("the end", final.reads(transactions), began_at=at, ended_at=at))
-    verdict = serializability.check(transactions)
-    problems = [*ledger.problems(), *verdict.problems()]
+    result = serializability.check(transactions)
+    problems = [*ledger.problems(), *result.problems()]
     for look in (_money, _jobs, _names, _hits, _too_long):
         problems += look(calls, final)
     promises = _promises(calls, final, strikes)
@@ -59,7 +59,7 @@ def judge(calls: Sequence[Call], database: Path, at: float, strikes: Sequence[St
     counts = {promise: dict(checked.counts.most_common()) for promise, checked in promises.items()}
     ended = [call.ended.at - call.called.at for call in calls if call.ended is not None]
     conflicts = sum(1 for call in calls if call.ended is not None and call.ended.output == CONFLICT)
-    return Judgement(ledger, verdict, conflicts, max(ended, default=0.0), problems, counts)
+    return Judgement(ledger, result, conflicts, max(ended, default=0.0), problems, counts)
 
 
 def _promises(calls: Sequence[Call], final: Final, strikes: Sequence[Strike]) -> dict[str, orm_promises.Checked]:
@@ -251,14 +251,14 @@ def _too_long(calls: Sequence[Call], final: Final) -> list[str]:
 
 
 def compare_fingerprints(databases: Mapping[str, Path]) -> list[str]:
-    """The sums of all rows are alike on all nodes, and match the sums that the nodes keep."""
+    """The sums of all rows are identical on all nodes, and match the sums that the nodes keep."""
     found = []
     scanned = {}
     for name, path in databases.items():
         with open_database(path) as connection:
             scanned[name] = scan(connection, Schema(connection))
             versions = Versions(connection).tables()
-        kept = {table: marks.fingerprint for table, marks in versions.items() if not marks.unhashed}
+        kept = {table: version.fingerprint for table, version in versions.items() if not version.unhashed}
         wrong = sorted(table for table, sum_ in kept.items() if scanned[name].get(table, sum_) != sum_)
         if wrong:
             found.append(f"{name} keeps other fingerprints than its rows have, of {', '.join(wrong)}")

@@ -70,11 +70,11 @@ def judge(history: list[Operation]) -> tuple[dict[str, int], list[str]]:
     bounded = [operation for operation in history if operation.action == "bounded_read"]
     rest = [operation for operation in history if operation.action != "bounded_read"]
     problems = []
-    verdict = check(rest, Registers())
-    if verdict.counterexample is not None:
-        problems.append(f"not linearizable:\n{verdict.counterexample.text()}")
-    elif not verdict.is_linearizable:
-        problems.append(f"not decided within the checker's limits: {verdict.undecided}")
+    result = check(rest, Registers())
+    if result.counterexample is not None:
+        problems.append(f"not linearizable:\n{result.counterexample.text()}")
+    elif not result.is_linearizable:
+        problems.append(f"not decided within the checker's limits: {result.undecided}")
     problems += list(itertools.islice(too_old(bounded, [each for each in rest if each.action == "write"]), 5))
     reads = [operation for operation in rest if operation.action == "read"]
     figures = {

@@ -71,14 +71,14 @@ class Report(msgspec.Struct):
     directory: str = ""
 
     @property
-    def verdict(self) -> str:
+    def result(self) -> str:
         return "passed" if not self.violations else "VIOLATED"
 
     def as_json(self) -> dict[str, Any]:
-        return {"verdict": "passed" if not self.violations else "violated", **msgspec.to_builtins(self)}
+        return {"result": "passed" if not self.violations else "violated", **msgspec.to_builtins(self)}
 
     def text(self) -> str:
-        return "\n".join([*self._load(), *self._faults(), *self._unavailability(), *self._verdict()]) + "\n"
+        return "\n".join([*self._load(), *self._faults(), *self._unavailability(), *self._result()]) + "\n"
 
     def _load(self) -> list[str]:
         rate = self.applied / (self.minutes * 60) if self.minutes else 0
@@ -153,14 +153,14 @@ class Report(msgspec.Struct):
         what = "transactions" if self.workload == "orm" else "commands"
         return [f"acknowledged {what} lost: {self.lost}", f"{what} applied twice: {self.doubled}", order]
 
-    def _verdict(self) -> list[str]:
+    def _result(self) -> list[str]:
         lines = [
             *(() if self.figures else self._calls_checked()),
             f"databases equal: {'yes' if self.databases_equal else 'NO'} "
             f"(all tables, at entry {self.applied_index:,} of term {self.last_term:,})",
             f"logs equal: {self.log_entries:,} entries compared on each node",
             *(f"{promise}, checked: {_listed(counts)}" for promise, counts in self.checked.items()),
-            f"verdict: {self.verdict}",
+            f"result: {self.result}",
         ]
         for number, violation in enumerate(self.violations, 1):
             lines += ["", f"violation {number}: {violation}"]

@@ -1,4 +1,4 @@
-"""One torture run, from the first node's start to the verdict. Everything it starts ends with it."""
+"""One torture run, from the first node's start to the result. Everything it starts ends with it."""
 
 from __future__ import annotations
 
@@ -184,7 +184,7 @@ class _Run:
                 )
                 return
             self._report.recoveries.append(round_to_ms(clock.monotonic() - healed_at))
-            self._wait(clock.monotonic() + round.calm)
+            self._wait(clock.monotonic() + round.quiet_period)
 
     def _one_round(self, round: Round) -> None:
         began = clock.monotonic()
@@ -215,7 +215,7 @@ class _Run:
         clock.sleep(POLL)
 
     def _progress(self) -> str:
-        faults = ", ".join(map(str, self._nemesis.active)) or "calm"
+        faults = ", ".join(map(str, self._nemesis.active)) or "no faults"
         violations = len(self._nemesis.found) + len(self._report.violations)
         return f"round {self._round}: {self._workload.progress()}, {violations} violations | {faults}"
 
@@ -276,8 +276,8 @@ class _Run:
                     f"node {node.node_id} ended with {code} (None: not at all) when it was asked to:\n{node.output(25)}"
                 )
         self._cluster.close()
-        folders = {node.node_id: node.settings.data_dir for node in self._cluster}
-        differences, self._report.log_entries = verify.compare_logs(folders, self._report.applied_index)
+        directories = {node.node_id: node.settings.data_dir for node in self._cluster}
+        differences, self._report.log_entries = verify.compare_logs(directories, self._report.applied_index)
         violations += differences
 
 

@@ -95,11 +95,11 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """Faults that may overlap. After their end the cluster recovers, and has `calm` seconds without faults."""
+    """Faults that may overlap. After their end the cluster recovers, and has `quiet_period` seconds without faults."""
 
     number: int
     faults: tuple[Fault, ...]
-    calm: float
+    quiet_period: float
 
 
 class Schedule:

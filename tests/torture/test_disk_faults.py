@@ -83,7 +83,7 @@ def test_a_fault_can_be_for_some_paths_only(control, storage):
         storage.hard_state.save(HardState(current_term=1, voted_for="n1"))
 
 
-def test_stalled_sync_goes_on_when_the_fault_ends(control, storage):
+def test_stalled_sync_continues_when_the_fault_ends(control, storage):
     control({"sync": {"stall": True}})
     storage.log.append(batch(1, count=1))
     thread = threading.Thread(target=storage.log.sync, name="syncing")

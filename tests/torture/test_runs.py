@@ -47,7 +47,7 @@ def report_of(run, timeout=400):
 def passed(directory, arguments, timeout=400):
     report = report_of(start(directory, arguments), timeout)
     assert report["violations"] == [], f"{report['command']}\n" + "\n\n".join(report["violations"])
-    assert (report["verdict"], report["databases_equal"]) == ("passed", True)
+    assert (report["result"], report["databases_equal"]) == ("passed", True)
     return report
 
 
@@ -80,7 +80,7 @@ def test_five_nodes_keep_their_promises_under_all_faults(directory):
     report = passed_with(200, directory, 0.4, f"--report {written}")
     assert report["linearizable"]
     assert sum(report["faults"].values()) >= report["rounds"] >= 2
-    assert "verdict: passed" in written.read_text()
+    assert "result: passed" in written.read_text()
     assert list(directory.glob("raftlog-torture-*")) == []
     assert processes_of(directory) == []
 
@@ -119,7 +119,7 @@ def test_a_workload_keeps_its_promises(directory, arguments, least):
 
 @pytest.mark.long("torture")
 def test_a_sick_host_does_not_stop_the_others(directory):
-    """The run goes on until each kind of fault has come once."""
+    """The run continues until each kind of fault has come once."""
     report = passed(directory, "--workload sick-host --nodes 3 --minutes 0.1", timeout=800)
     assert set(report["faults"]) == set(SickHost.kinds)
 

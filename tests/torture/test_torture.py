@@ -92,7 +92,7 @@ def test_a_disk_is_slow_full_failing_or_hanging_as_the_node_reads_it(tmp_path):
     with pytest.raises(OSError, match="Input/output"):
         control.meet("sync", "x.segment")
     assert clock.monotonic() - before >= 0.03
-    disks.mend("a", "fsync_fails")
+    disks.repair("a", "fsync_fails")
     control.meet("sync", "x.segment")
     disks.fill("a", also_reserved=True)
     with pytest.raises(OSError, match="No space"):
@@ -102,15 +102,15 @@ def test_a_disk_is_slow_full_failing_or_hanging_as_the_node_reads_it(tmp_path):
     control.meet("write", "x.segment")
     with pytest.raises(OSError, match="No space"):
         control.meet("create", "x.segment")
-    disks.mend("a", "disk_full")
-    disks.mend("a", "disk_slow")
+    disks.repair("a", "disk_full")
+    disks.repair("a", "disk_slow")
     control.meet("create", "x.segment")
     disks.stall("a")
     hanging = threading.Thread(target=control.meet, args=("sync", "x.segment"))
     hanging.start()
     hanging.join(0.1)
     assert hanging.is_alive()
-    disks.mend("a", "disk_stall")
+    disks.repair("a", "disk_stall")
     hanging.join(10)
     assert not hanging.is_alive()
 
@@ -372,9 +372,9 @@ def test_the_report_says_what_was_violated():
     )
     text = report.text()
     assert "2  kill " in text
-    assert "verdict: VIOLATED" in text
+    assert "result: VIOLATED" in text
     assert "violation 1: a lost command" in text
-    assert report.as_json()["verdict"] == "violated"
+    assert report.as_json()["result"] == "violated"
 
 
 def test_the_command_names_its_faults_and_refuses_others(capsys):

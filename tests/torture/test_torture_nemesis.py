@@ -85,7 +85,7 @@ class Recorder:
     def fail_sync(self, name):
         self.disks[name, "fsync_fails"] = True
 
-    def mend(self, name, fault):
+    def repair(self, name, fault):
         self.disks.pop((name, fault), None)
 
     def copy(self, name):

@@ -75,7 +75,7 @@ def test_databases_are_compared_row_by_row(tmp_path):
     assert "'\"w\"'" in difference
 
 
-def test_counters_of_automatic_keys_count(tmp_path):
+def test_counters_of_auto_increment_keys_count(tmp_path):
     databases = {name: make_database(tmp_path / name, [("x", 1)]) for name in "ab"}
     with sqlite3.connect(databases["b"]) as connection:
         connection.execute("UPDATE sqlite_sequence SET seq = 9")
@@ -129,7 +129,7 @@ def test_a_history_that_is_not_linearizable_is_shown(tmp_path, calls):
     assert histories.counterexample.html().startswith("<!doctype html>")
 
 
-def test_a_search_that_is_given_up_is_no_proof(tmp_path, monkeypatch):
+def test_a_search_that_is_given_up_is_not_proof(tmp_path, monkeypatch):
     monkeypatch.setattr(verify, "MAX_CONFIGURATIONS", 0)
     calls = [call(1, "append", argument="x", output=["x"]), call(2, "append", argument="y", output=["x", "y"])]
     database = make_database(tmp_path / "a.sqlite3", pairs=[("k", json.dumps(["x", "y"]))])
@@ -137,13 +137,13 @@ def test_a_search_that_is_given_up_is_no_proof(tmp_path, monkeypatch):
     assert "not decided for 1 keys" in problem
 
 
-def make_log(folder, node_id, payloads, term=1):
-    storage = open_storage(folder, node_id=node_id, new_incarnation="0" * 32, segment_bytes=1 << 16)
+def make_log(directory, node_id, payloads, term=1):
+    storage = open_storage(directory, node_id=node_id, new_incarnation="0" * 32, segment_bytes=1 << 16)
     for index, payload in enumerate(payloads, 1):
         storage.log.append(EntryBatch(index, [Run(count=1, term=term, log_time=0)], [payload]))
     storage.log.sync()
     storage.close()
-    return folder
+    return directory
 
 
 def test_logs_must_hold_the_same_entries_of_the_same_terms(tmp_path):

@@ -150,7 +150,7 @@ def _dump(path: Path) -> tuple[int, dict[str, str]]:
 
 
 def _tables(connection: sqlite3.Connection) -> list[str]:
-    """The tables that must be equal on every node. One is sqlite_sequence, with the counters of automatic keys."""
+    """The tables that must be equal on every node. One is sqlite_sequence, with the counters of auto-increment keys."""
     rows = connection.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_stat%'")
     return sorted(name for (name,) in rows if name not in NODE_LOCAL_TABLES)
 
@@ -189,16 +189,16 @@ class open_database:
 # Logs
 
 
-def compare_logs(folders: Mapping[str, Path], last_index: int) -> tuple[list[str], int]:
+def compare_logs(directories: Mapping[str, Path], last_index: int) -> tuple[list[str], int]:
     """Compare the entries up to `last_index`, after the nodes' end. Returns (differences, number of entries).
 
     A log may begin later than the others, because a clock that is years ahead makes its entries due for compaction.
     """
     found: list[str] = []
     hashes: dict[str, dict[int, bytes]] = {}
-    for name, folder in folders.items():
+    for name, directory in directories.items():
         try:
-            hashes[name], ends_at = _entry_hashes(name, folder, last_index)
+            hashes[name], ends_at = _entry_hashes(name, directory, last_index)
         except StorageError as error:
             found.append(f"the log of {name} cannot be read: {type(error).__name__}: {error}")
             continue
@@ -210,9 +210,9 @@ def compare_logs(folders: Mapping[str, Path], last_index: int) -> tuple[list[str
     return found, min(map(len, hashes.values()), default=0)
 
 
-def _entry_hashes(name: str, folder: Path, last_index: int) -> tuple[dict[int, bytes], int]:
+def _entry_hashes(name: str, directory: Path, last_index: int) -> tuple[dict[int, bytes], int]:
     """Return index -> hash, and the log's last index."""
-    storage = open_storage(folder, node_id=name)
+    storage = open_storage(directory, node_id=name)
     try:
         log, entries, index = storage.log, {}, storage.log.first_index
         while index <= min(last_index, log.last_index):
@@ -259,11 +259,11 @@ def check_histories(calls: Iterable[Call], database: Path, at: float) -> Histori
     history = list(operations(calls))
     keys = {operation.key for operation in history} | final.keys()
     history.extend(Operation("final", "get", None, key, at, at, final.get(key)) for key in keys)
-    verdict = check(history, TortureMap(), MAX_CONFIGURATIONS)
+    result = check(history, TortureMap(), MAX_CONFIGURATIONS)
     return Histories(
-        verdict.operations,
-        verdict.partitions,
-        verdict.configurations,
-        [str(key) for key in verdict.undecided],
-        verdict.counterexample,
+        result.operations,
+        result.partitions,
+        result.configurations,
+        [str(key) for key in result.undecided],
+        result.counterexample,
     )

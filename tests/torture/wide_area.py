@@ -70,7 +70,7 @@ class WideAreaNetwork(ProxyNetwork):
         super().__init__(node_ids, ports)
 
     async def _pump(self, pair: Pair, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, data: bytes) -> None:
-        # Clients that are no nodes, such as management commands, get no delay.
+        # Clients that are not nodes, such as management commands, get no delay.
         direction = _Direction(self._links.get(pair, Link(0.0)), self._rng)
         if data:  # the first data is the hello of a new connection
             await asyncio.sleep(4 * direction.link.delay)

@@ -159,7 +159,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
 
-    folder = tmp_path_factory.mktemp("tls")
+    directory = tmp_path_factory.mktemp("tls")
     now = datetime.datetime.now(datetime.UTC)
     files: dict[str, str] = {}
 
@@ -198,7 +198,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
                 ),
             ),
         ):
-            path = folder / f"{name}-{kind}.pem"
+            path = directory / f"{name}-{kind}.pem"
             path.write_bytes(data)
             files[f"{name}_{kind}"] = str(path)
         return subject, key

@@ -21,8 +21,8 @@ OLD, NEW, OTHER = (word * 4 for word in (b"old secret ", b"new secret ", b"other
 STAGES = [[OLD], [OLD, NEW], [NEW, OLD], [NEW]]  # of a rotation
 
 
-def made(folder: Path, *secrets: bytes, cluster: str = "shop") -> Certificates:
-    files = Certificates(folder)
+def made(directory: Path, *secrets: bytes, cluster: str = "shop") -> Certificates:
+    files = Certificates(directory)
     make_certificates(files, cluster, secrets, ["10.0.0.1", "bücher.example", "localhost"])
     return files
 

@@ -241,7 +241,7 @@ def test_a_node_that_is_stopped_leaves_the_outcome_unknown(start_echo_node: Call
     client.close()
 
 
-def test_the_client_goes_on_after_a_signal_has_interrupted_a_send(echo_node: EchoNode) -> None:
+def test_the_client_continues_after_a_signal_has_interrupted_a_send(echo_node: EchoNode) -> None:
     """Ctrl-C or Celery's soft time limit raises in the caller's thread, which may be sending."""
     client = client_of(echo_node)
     client._connect()

@@ -85,7 +85,7 @@ def ask(node: EchoNode, name: str) -> Any:
 def test_garbage_before_the_proof_closes_with_a_reason(
     echo_node: EchoNode, data: bytes | str, code: int, reason: str
 ) -> None:
-    """A message that is no hello only ends its own connection, with the reason."""
+    """A message that is not a hello only ends its own connection, with the reason."""
     with open_socket(echo_node) as socket:
         socket.send(data)
         closed = closed_with(socket)
@@ -94,7 +94,7 @@ def test_garbage_before_the_proof_closes_with_a_reason(
 
 
 def test_a_false_proof_closes_with_wrong_secret(echo_node: EchoNode) -> None:
-    """A stranger without the key is refused at the second step."""
+    """A client without the key is refused at the second step."""
     handshake = ClientHandshake(identity("a"), PEER, PEER_CODEC, recipient="b")
     with open_socket(echo_node) as socket:
         socket.send(handshake.hello())

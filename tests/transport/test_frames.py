@@ -79,7 +79,7 @@ def test_an_append_of_256_kib_goes_in_one_frame() -> None:
 
 
 def test_urgent_messages_go_between_chunks() -> None:
-    """Urgent messages travel between the chunks of a large message, and arrive before it."""
+    """Urgent messages are sent between the chunks of a large message, and arrive before it."""
     writer, reader = pair()
     asked = []
 

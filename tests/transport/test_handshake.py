@@ -157,7 +157,7 @@ def test_both_speak_the_highest_version_that_both_know(
 
 
 def test_only_a_node_with_the_secret_learns_whether_it_is_a_member() -> None:
-    """A stranger without the secret does not learn whether a node is known."""
+    """A client without the secret does not learn whether a node is known."""
     asked: list[str] = []
     _, server = sides(identity("a"), identity("b"), allow_peer=lambda node_id: bool(asked.append(node_id)))
     client, _ = sides(identity("a"), identity("b"))
@@ -217,7 +217,7 @@ def test_garbage_at_any_step_is_refused(data: st.DataObject) -> None:
 
 
 def test_a_large_message_is_refused_before_the_proof() -> None:
-    """A node decodes at most 8 KiB from a stranger."""
+    """A node decodes at most 8 KiB from an unauthenticated connection."""
     _, server = sides(identity("a"), identity("b"))
     with pytest.raises(HandshakeRefused, match="MAX_HANDSHAKE_BYTES 8192") as caught:
         server.receive(b"\x91" * (MAX_HANDSHAKE_BYTES + 1))

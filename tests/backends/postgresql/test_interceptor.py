@@ -306,7 +306,7 @@ def refusal(database, sql):
     return ""
 
 
-def test_what_cannot_be_replicated_is_refused_with_words(database):
+def test_what_cannot_be_replicated_is_refused_with_a_clear_error(database):
     for sql, words in REFUSED:
         before = len(database.entries)
         assert words in refusal(database, sql), sql
@@ -406,7 +406,7 @@ def test_the_stock_backend_finds_no_table_of_ours(database):
     assert not any(name.startswith("raftlog") for name in names)
 
 
-def test_tables_of_batteries_are_replicated_though_their_names_begin_as_raftlogs_own_do(database):
+def test_tables_of_contrib_apps_are_replicated_though_their_names_begin_as_raftlogs_own_do(database):
     database.run("CREATE TABLE raftlog_locks_lock (name text PRIMARY KEY, holder text)")
     database.run("INSERT INTO raftlog_locks_lock VALUES ('a', 'x')")
     database.run("UPDATE raftlog_locks_lock SET holder = 'y'")

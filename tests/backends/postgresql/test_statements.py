@@ -77,7 +77,7 @@ def test_several_statements_are_one_transaction_with_all_their_results(database)
 
 
 def test_functions_are_replayed_only_where_they_change_the_schema(database):
-    """The other hosts get the rows that the functions wrote, so random values are alike everywhere."""
+    """The other hosts get the rows that the functions wrote, so random values are identical everywhere."""
     database.run(
         "CREATE TABLE history (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), what text);"
         "CREATE PROCEDURE note(what text) LANGUAGE sql AS 'INSERT INTO history (what) VALUES (what)';"

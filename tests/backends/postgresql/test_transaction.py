@@ -38,7 +38,7 @@ def cluster(request, django_db_blocker):
 
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)
-def test_automatic_keys_follow_each_other_on_hosts_that_are_behind(cluster):
+def test_auto_increment_keys_follow_each_other_on_hosts_that_are_behind(cluster):
     assert [things(cluster.hosts[number % 3]).create().pk for number in range(12)] == list(range(1, 13))
     made = things(cluster.hosts[1]).bulk_create([Thing(rank=number) for number in range(500)])
     assert [thing.pk for thing in made] == list(range(13, 513))

@@ -1,4 +1,4 @@
-"""The thread that cancels what blocks the state machine goes on, whatever PostgreSQL answers."""
+"""The thread that cancels what blocks the state machine continues, whatever PostgreSQL answers."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""PostgreSQL keeps indexes, generated columns and materialized views by itself, alike on all hosts."""
+"""PostgreSQL keeps indexes, generated columns and materialized views by itself, identically on all hosts."""
 
 from contextlib import closing
 

@@ -35,8 +35,8 @@ TYPES = (
     "datetime",
 )
 NUMBERS = st.from_regex(r"\A[ +-]?[0-9]{0,18}[.]?[0-9]{0,4}(e[0-9])?\Z")
-SORT_ANEW = (
-    "DROP TABLE tests_untried_sort; CREATE TABLE tests_untried_sort (id integer PRIMARY KEY AUTOINCREMENT, name text"
+RECREATE_SORT = (
+    "DROP TABLE tests_insert_sort; CREATE TABLE tests_insert_sort (id integer PRIMARY KEY AUTOINCREMENT, name text"
 )
 
 
@@ -44,7 +44,7 @@ class Sort(models.Model):
     name = models.CharField(max_length=9)
 
     class Meta:
-        app_label = "tests_untried"
+        app_label = "tests_insert"
 
     def __str__(self):
         return self.name
@@ -65,7 +65,7 @@ class Tea(models.Model):
     code = models.UUIDField(default=uuid.uuid4)
 
     class Meta:
-        app_label = "tests_untried"
+        app_label = "tests_insert"
 
     def __str__(self):
         return self.name
@@ -78,7 +78,7 @@ class Leaf(models.Model):
     name = models.CharField(max_length=9, unique=True, null=True)  # noqa: DJ001
 
     class Meta:
-        app_label = "tests_untried"
+        app_label = "tests_insert"
 
     def __str__(self):
         return str(self.name)
@@ -97,7 +97,7 @@ def cluster(tmp_path, django_db_blocker):
         made.close()
 
 
-def was_untried(cluster):
+def used_fast_path(cluster):
     return bool(decode_write_set(cluster.entries[-1]).flags & FAST_PATH)
 
 
@@ -135,7 +135,7 @@ def test_a_row_with_every_kind_of_field_is_proposed_as_it_is(cluster):
     one = cluster.hosts[0].name
     for values in ({}, {"price": Decimal(3), "share": 2.5, "name": "", "notes": {"a": [1.5, None]}}):
         made = Tea.objects.using(one).create(**values)
-        assert was_untried(cluster)
+        assert used_fast_path(cluster)
         read = Tea.objects.using(one).get(pk=made.pk)
         for field in Tea._meta.concrete_fields:
             assert getattr(read, field.attname) == getattr(made, field.attname)
@@ -162,10 +162,10 @@ def test_errors_are_those_of_the_ordinary_way(cluster):
 @pytest.mark.parametrize(
     "change",
     [
-        "CREATE INDEX computed ON tests_untried_sort (json(name))",
-        "CREATE INDEX partial ON tests_untried_sort (name) WHERE json(name) = '1'",
-        f"{SORT_ANEW}, parsed text AS (json(name)) STORED)",
-        f"{SORT_ANEW} CHECK (json(name) <> ''))",
+        "CREATE INDEX computed ON tests_insert_sort (json(name))",
+        "CREATE INDEX partial ON tests_insert_sort (name) WHERE json(name) = '1'",
+        f"{RECREATE_SORT}, parsed text AS (json(name)) STORED)",
+        f"{RECREATE_SORT} CHECK (json(name) <> ''))",
     ],
     ids=["an index", "a partial index", "a generated column", "a check"],
 )
@@ -189,14 +189,14 @@ def test_a_schema_that_another_host_has_changed_meanwhile_is_noticed(cluster):
     with two.connection.schema_editor() as editor:
         editor.add_field(Sort, field := named(models.IntegerField(default=4), "place"))
     one.catch_up()
-    one.run("INSERT INTO tests_untried_sort (name, place) VALUES ('black', 4)")
+    one.run("INSERT INTO tests_insert_sort (name, place) VALUES ('black', 4)")
     two.catch_up()
     with two.connection.schema_editor() as editor:
         editor.remove_field(Sort, field)
     one.take_write_lock = lambda *arguments, **kind: one.catch_up() and None  # as a grant does
     Sort.objects.using(one.name).create(name="white")
     Sort.objects.using(one.name).create(name="red")
-    assert was_untried(cluster)
+    assert used_fast_path(cluster)
     assert Sort.objects.using(one.name).count() == 4
     assert_whole(cluster)
 
@@ -212,8 +212,8 @@ def test_a_trigger_that_another_host_has_made_fires(cluster):
     one, two = cluster.hosts
     Sort.objects.using(one.name).create(name="green")
     two.run(
-        "CREATE TRIGGER more AFTER INSERT ON tests_untried_sort WHEN NEW.name = 'black' BEGIN"
-        " INSERT INTO tests_untried_sort (name) VALUES ('and more'); END"
+        "CREATE TRIGGER more AFTER INSERT ON tests_insert_sort WHEN NEW.name = 'black' BEGIN"
+        " INSERT INTO tests_insert_sort (name) VALUES ('and more'); END"
     )
     Sort.objects.using(one.name).create(name="black")
     assert set(Sort.objects.using(one.name).values_list("name", flat=True)) == {"green", "black", "and more"}
@@ -224,7 +224,7 @@ def test_a_row_that_a_search_table_follows_is_not_tried(cluster):
     one, two = cluster.hosts
     one.run("CREATE VIRTUAL TABLE search USING fts5(name)")
     one.run(
-        "CREATE TRIGGER searched AFTER INSERT ON tests_untried_sort BEGIN"
+        "CREATE TRIGGER searched AFTER INSERT ON tests_insert_sort BEGIN"
         " INSERT INTO search (rowid, name) VALUES (NEW.id, NEW.name); END"
     )
     two.catch_up()
@@ -240,7 +240,7 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
     one, two = (host.name for host in cluster.hosts)
     sort = Sort.objects.using(one).create(name="green")
     leaf = Leaf.objects.using(one).create(sort=sort, name="a")
-    assert was_untried(cluster)
+    assert used_fast_path(cluster)
     cluster.hosts[1].catch_up()
     with pytest.raises(IntegrityError, match="UNIQUE constraint failed"):
         Leaf.objects.using(two).create(name="a")
@@ -250,7 +250,7 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
     with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
         Leaf.objects.using(one).create(sort=sort, name="b")
     Leaf.objects.using(one).create(name="a")
-    assert was_untried(cluster)
+    assert used_fast_path(cluster)
     assert not any(host.applier.unexplained for host in cluster.hosts)
     assert_whole(cluster)
 
@@ -267,7 +267,7 @@ def test_what_a_field_writes_before_its_row_is_checked_as_ever(cluster, monkeypa
     host = cluster.hosts[0]
 
     def pre_save(instance, add):
-        host.run("INSERT INTO tests_untried_leaf (sort_id) VALUES (999)")
+        host.run("INSERT INTO tests_insert_leaf (sort_id) VALUES (999)")
         return instance.name
 
     monkeypatch.setattr(Sort._meta.get_field("name"), "pre_save", pre_save)
@@ -284,7 +284,7 @@ def test_an_uncertain_row_goes_the_ordinary_way(cluster):
         name = models.CharField(max_length=9, primary_key=True)
 
         class Meta:
-            app_label = "tests_untried"
+            app_label = "tests_insert"
             db_table = "kept"
 
         def __str__(self):
@@ -296,7 +296,7 @@ def test_an_uncertain_row_goes_the_ordinary_way(cluster):
         lambda: Sort.objects.using(host.name).create(pk=70, name="a"),
     ):
         work()
-        assert not was_untried(cluster)
+        assert not used_fast_path(cluster)
     assert_whole(cluster)
 
 
@@ -305,9 +305,9 @@ def test_query_logging_sees_the_statement_and_does_not_change_its_path(cluster):
     sorts = Sort.objects.using(host.name)
     with CaptureQueriesContext(host.connection) as queries:
         sorts.create(name="it's")
-    assert was_untried(cluster)
+    assert used_fast_path(cluster)
     [query] = queries
-    assert query["sql"].startswith("""INSERT INTO "tests_untried_sort" ("name") VALUES ('it''s')""")
+    assert query["sql"].startswith("""INSERT INTO "tests_insert_sort" ("name") VALUES ('it''s')""")
     assert_whole(cluster)
 
 
@@ -329,7 +329,7 @@ def test_an_execute_wrapper_can_watch_change_and_block_the_statement(cluster):
     for wrapper, name, is_fast in ((watch, "a", True), (change_value, "changed", True), (change_sql, "A", False)):
         with host.connection.execute_wrapper(wrapper):
             made = sorts.create(name="a")
-        assert was_untried(cluster) == is_fast
+        assert used_fast_path(cluster) == is_fast
         assert sorts.get(pk=made.pk).name == name
     assert counts == [1]
     with host.connection.execute_wrapper(lambda *call: 1 / 0), pytest.raises(ZeroDivisionError):

@@ -113,7 +113,7 @@ def test_a_transaction_over_a_file_that_changed_is_refused(host, change, moment)
 
 
 @pytest.mark.parametrize("change", [delete, rename])
-def test_a_missing_file_is_not_made_anew_by_an_application(host, change, monkeypatch):
+def test_a_missing_file_is_not_recreated_by_an_application(host, change, monkeypatch):
     def refuse(path):
         raise DatabaseMissing(f"{path}: start the node")
 
@@ -153,7 +153,7 @@ def test_without_a_node_the_error_says_how_to_start_it(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("change", [delete, rename])
 @pytest.mark.parametrize("is_noticed", ["at an entry", "in passing"])
-def test_a_node_whose_file_is_gone_makes_it_anew_and_goes_on_from_there(machine, path, change, is_noticed):
+def test_a_node_whose_file_is_gone_recreates_it_and_continues_from_there(machine, path, change, is_noticed):
     machine.apply(batch([configuration()], 1))
     change(path)
     with pytest.raises(DatabaseReplaced, match="was removed"):
@@ -167,7 +167,7 @@ def test_a_node_whose_file_is_gone_makes_it_anew_and_goes_on_from_there(machine,
     assert machine.healthy
 
 
-def test_a_node_whose_file_was_set_back_goes_on_from_there(machine, path):
+def test_a_node_whose_file_was_set_back_continues_from_there(machine, path):
     machine.apply(batch([configuration()], 1))
     older = path.with_suffix(".older")
     shutil.copy(path, older)

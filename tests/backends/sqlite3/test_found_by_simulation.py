@@ -66,7 +66,7 @@ def test_executemany_is_certified_by_what_it_read(cluster):
     assert second.run("SELECT rank FROM parent ORDER BY id") == [(9,), (9,)]
 
 
-def test_a_key_that_is_taken_while_automatic_keys_are_reserved_is_a_conflict(cluster):
+def test_a_key_that_is_taken_while_auto_increment_keys_are_reserved_is_a_conflict(cluster):
     """An INSERT into another table raised SQLite's own IntegrityError."""
     first, second = cluster.hosts
 

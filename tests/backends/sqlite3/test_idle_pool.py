@@ -139,7 +139,7 @@ def test_a_connection_is_kept_although_a_signal_receiver_changes_its_settings(ho
         connection_created.disconnect(set_up)
 
 
-def test_what_was_set_on_the_raw_connection_is_taken_back(host):
+def test_what_was_set_on_the_raw_connection_is_rolled_back(host):
     raw = host.connection.connection
     raw.row_factory, raw.text_factory = sqlite3.Row, bytes
     raw.set_progress_handler(lambda: 1, 1)  # interrupts every statement

@@ -105,7 +105,7 @@ def test_a_savepoint_that_is_unknown_is_an_error_of_the_database(database):
     assert database.run("SELECT count(*) FROM worded") == [(0,)]
 
 
-def test_a_statement_that_fails_half_way_is_taken_back_without_a_savepoint(database):
+def test_a_statement_that_fails_half_way_is_rolled_back_without_a_savepoint(database):
     database.run("INSERT INTO parent (name) VALUES ('taken')")
     with transaction.atomic(ALIAS):
         database.run("INSERT INTO parent (name) VALUES ('before')")
@@ -150,7 +150,7 @@ def test_foreign_keys_are_checked_at_commit_as_by_sqlite(database):
     database.assert_equal()
 
 
-def test_foreign_key_checks_switched_off_travel_with_the_entry(database):
+def test_foreign_key_checks_switched_off_are_replicated_with_the_entry(database):
     with database.connection.constraint_checks_disabled(), transaction.atomic(ALIAS):
         database.run("INSERT INTO child (parent_id) VALUES (77)")
     assert database.run("SELECT parent_id FROM child") == [(77,)]
@@ -210,7 +210,7 @@ def test_generated_columns_are_left_out(database):
     database.assert_equal()
 
 
-def test_the_counter_of_automatic_keys_is_replicated(database):
+def test_the_counter_of_auto_increment_keys_is_replicated(database):
     database.run("INSERT INTO parent (name) VALUES ('a'), ('b')")
     database.run("DELETE FROM parent WHERE name = 'b'")
     database.assert_equal()
@@ -278,7 +278,7 @@ def test_a_failed_schema_change_leaves_nothing(database):
         ("SAVEPOINT alone", "savepoint"),
     ],
 )
-def test_what_cannot_be_replicated_is_refused_with_words(database, sql, words):
+def test_what_cannot_be_replicated_is_refused_with_a_clear_error(database, sql, words):
     before = database.entries
     with pytest.raises(NotReplicable, match=words):
         database.run(sql)
@@ -347,7 +347,7 @@ def test_queries_are_logged_as_by_the_stock_backend(database):
     assert [query["sql"].partition(" ")[0] for query in connection.queries] == ["BEGIN", "INSERT", "COMMIT", "INSERT"]
 
 
-def test_tables_of_batteries_are_replicated_though_their_names_begin_as_raftlogs_own_do(make_database):
+def test_tables_of_contrib_apps_are_replicated_though_their_names_begin_as_raftlogs_own_do(make_database):
     database = make_database()
     before = database.entries
     database.run("CREATE TABLE raftlog_locks_lock (name text PRIMARY KEY, holder text)")

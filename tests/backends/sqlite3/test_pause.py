@@ -45,7 +45,7 @@ def elsewhere(host, sql):
         host.run(sql)
 
 
-def test_an_idle_transaction_lets_others_on_its_host_commit_and_goes_on_without_a_lock(cluster, monkeypatch):
+def test_an_idle_transaction_lets_others_on_its_host_commit_and_continues_without_a_lock(cluster, monkeypatch):
     monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.IDLE_LIMIT", IDLE_LIMIT)
     one, two, _ = cluster.hosts
     local = one.connection.local_transaction
@@ -113,22 +113,22 @@ def test_a_function_that_would_report_on_the_redo_makes_the_transaction_run_agai
     assert results == [[(2,)]]
 
 
-@pytest.mark.parametrize(("goes_on", "is_slow"), [(False, True), (True, True), (True, False)])
-def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_savepoints(cluster, goes_on, is_slow):
+@pytest.mark.parametrize(("continues", "is_slow"), [(False, True), (True, True), (True, False)])
+def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_savepoints(cluster, continues, is_slow):
     one, two, _ = cluster.hosts
     with Effects(), transaction.atomic(one.name):
         things(one).create(name="kept")
         savepoint = one.connection.savepoint()
-        things(one).create(name="undone" if goes_on else "also kept")
+        things(one).create(name="undone" if continues else "also kept")
         be_paused(one, is_slow=is_slow)
         elsewhere(two, "INSERT INTO plain VALUES (1, 1)")
         one.catch_up()
-        if goes_on:
+        if continues:
             assert things(one).count() == 2
             assert one.connection.local_transaction.cluster.is_requested is is_slow  # or it would be paused again
             one.connection.savepoint_rollback(savepoint)
     cluster.assert_equal()
-    assert things(two).count() == 2 - goes_on
+    assert things(two).count() == 2 - continues
 
 
 @pytest.mark.parametrize(

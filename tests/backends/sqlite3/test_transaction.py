@@ -70,7 +70,7 @@ def run_held(database, *statements):
 
 
 def apply(database, body):
-    """Apply the entry at the next index, here and on the replica. Both must give the same verdict."""
+    """Apply the entry at the next index, here and on the replica. Both must give the same apply result."""
     with database.local_transaction.internal():
         database.local_transaction.capture.sink.muted = True
         apply_result = database.log.commit(decode_write_set(body), body, database.local_transaction.applier, None)
@@ -175,7 +175,7 @@ def test_a_transaction_conflicts_with_an_entry_that_changed_what_it_saw(database
         (DELETE_BY_ID, (1, 2), "UPDATE parent SET rank = 8 WHERE id = 3", APPLIED),
         # a key that no row had
         (DELETE_BY_ID, (1, 7), "INSERT INTO parent (id) VALUES (7)", CONFLICT),
-        # the text of a number finds the number's row, so it is no lookup by key
+        # the text of a number finds the number's row, so it is not a lookup by key
         (UPDATE_BY_ID, (9, "1"), "UPDATE parent SET rank = 8 WHERE id = 2", CONFLICT),
         # by another column than the key
         (UPDATE_BY_RANK, (9, 1), "UPDATE parent SET rank = 8 WHERE id = 2", CONFLICT),
@@ -235,7 +235,7 @@ def test_a_row_that_is_not_as_it_was_seen_is_a_conflict_though_no_entry_changed_
 
 
 def test_conflicts_are_raised_at_commit_and_change_nothing(database):
-    class Verdicts:
+    class FixedResults:
         holds_write_lock = True
         timeout = 0.0
 
@@ -253,7 +253,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         (ApplyStatus.UNIQUE_CONFLICT, UniqueConflict),
         (ApplyStatus.INTEGRITY, IntegrityError),
     ):
-        database.local_transaction.log = Verdicts(ApplyResult(kind, "because"))
+        database.local_transaction.log = FixedResults(ApplyResult(kind, "because"))
         called = []
         with pytest.raises(expected, match="because"), transaction.atomic(ALIAS):  # noqa: PT012 (one block)
             transaction.on_commit(lambda: called.append(1), using=ALIAS)  # noqa: B023
@@ -290,7 +290,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
     database.assert_equal()
 
 
-def test_a_transaction_that_read_goes_on_only_if_what_it_read_is_unchanged(database):
+def test_a_transaction_that_read_continues_only_if_what_it_read_is_unchanged(database):
     other = database.connection.copy(ALIAS)
     try:
         for table, raises in (("worded", False), ("parent", True)):

@@ -25,7 +25,7 @@ NOTES = """
 CREATE TABLE note (id integer PRIMARY KEY AUTOINCREMENT, title text UNIQUE, body text, x real, y real);
 CREATE TABLE seen (what text, at text);
 """
-# An index of `note`, and how it is filled where it is made anew.
+# An index of `note`, and how it is filled where it is rebuilt.
 OUTSIDE = (
     """
 CREATE VIRTUAL TABLE outside USING fts5(title, body, content='note', content_rowid='id');
@@ -96,7 +96,7 @@ def cluster(tmp_path, django_db_blocker):
         yield made
 
 
-def made_anew(name: str, rows: list[tuple]) -> list:
+def rebuilt(name: str, rows: list[tuple]) -> list:
     """The answers of an index that is filled from the rows of `note` at once."""
     statements, fill = INDEXES[name]
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as raw:
@@ -108,7 +108,7 @@ def made_anew(name: str, rows: list[tuple]) -> list:
 
 
 def check(cluster, names) -> None:
-    """All hosts are alike, each index passes the check of its module, and equals one that is made anew."""
+    """All hosts are in sync, each index passes the check of its module, and equals one that is rebuilt."""
     cluster.assert_equal()
     raw = cluster.hosts[1].raw
     found = contents(raw)
@@ -117,7 +117,7 @@ def check(cluster, names) -> None:
             assert raw.execute("SELECT rtreecheck('places')").fetchone() == ("ok",)
         else:
             raw.execute(f"INSERT INTO {name} ({name}) VALUES ('integrity-check')")
-        assert found[name] == made_anew(name, raw.execute("SELECT * FROM note").fetchall()), name
+        assert found[name] == rebuilt(name, raw.execute("SELECT * FROM note").fetchall()), name
 
 
 class Writer:
@@ -166,7 +166,7 @@ class Writer:
 
 @pytest.mark.seeds
 @pytest.mark.parametrize("seed", seeds(40))
-def test_each_index_equals_one_made_anew_after_random_changes_on_two_hosts(cluster, seed):
+def test_each_index_equals_one_rebuilt_after_random_changes_on_two_hosts(cluster, seed):
     one, other = cluster.hosts
     for statements, _ in INDEXES.values():
         one.script(statements)
@@ -215,7 +215,7 @@ def test_a_transaction_that_conflicts_leaves_nothing_in_the_index(indexed):
     check(indexed, ["inside"])
 
 
-def test_the_applications_own_statements_travel_in_order_with_the_rows(indexed):
+def test_the_applications_own_statements_are_replicated_in_order_with_the_rows(indexed):
     one, other = indexed.hosts
     one.script("CREATE VIRTUAL TABLE own USING fts5(body)")
     with transaction.atomic(one.name):

@@ -217,7 +217,7 @@ def test_a_forked_child_leaves_its_parents_write_lock_alone(tmp_path):
     write_lock.close()
 
 
-def test_the_write_lock_of_a_connection_that_nobody_closed_is_given_back(make_database):
+def test_the_write_lock_of_a_connection_that_nobody_closed_is_released(make_database):
     database = make_database()
 
     def work():
@@ -237,7 +237,7 @@ def test_the_write_lock_of_a_connection_that_nobody_closed_is_given_back(make_da
 
 
 @pytest.mark.parametrize("name", ["db.sqlite3", "file:locked?mode=memory&cache=shared"])
-def test_in_a_test_database_a_writer_waits_for_the_timeout_and_can_go_on_afterwards(make_database, name):
+def test_in_a_test_database_a_writer_waits_for_the_timeout_and_can_continue_afterwards(make_database, name):
     database = make_database(name, timeout=0.01)
     other = database.connection.copy()
     with other.cursor() as cursor, transaction.atomic(ALIAS):

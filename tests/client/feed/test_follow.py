@@ -62,7 +62,7 @@ def test_a_reader_of_other_tables_gets_progress(node):
         while (received := next(feed)).index < written:
             assert isinstance(received, FeedProgress)
         assert received == FeedProgress(feed.index)
-    # FeedProgress is no change: the iteration still ends after its timeout.
+    # FeedProgress is not a change: the iteration still ends after its timeout.
     assert set(raftlog.changes(feed.index, models=[Page], timeout=0.1, progress=0.02)) >= {FeedProgress(feed.index)}
 
 

@@ -21,7 +21,7 @@ WAIT_TIMEOUT: Final = 60.0  # seconds that a client waits for a lock; no program
 IMPATIENCE: Final = 0.05  # the same in an "impatient" step, which only runs while another client has the lock
 LOCKED: Final = "OperationalError: database is locked"
 
-# raftlog's own queries are no part of a program. Savepoints touch nothing that other clients see.
+# raftlog's own queries are not part of a program. Savepoints touch nothing that other clients see.
 _STATEMENT = re.compile(r"(BEGIN|SELECT|INSERT|REPLACE|UPDATE|DELETE)\b(?!.*raftlog_)", re.DOTALL)
 
 

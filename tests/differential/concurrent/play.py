@@ -94,13 +94,13 @@ def play(side: Side, steps: Sequence[Step], is_wanted: Callable[[list[Record]], 
     side.clients += [Client(host, side.connected(host), side.names, side.changed) for host in range(len(HOSTS))]
     try:
         side.wait_for(lambda: not side.running())
-        goes_on = True
+        continues = True
         for step in steps:
-            if goes_on and _take(side, step):
-                goes_on = is_wanted(side.records)
+            if continues and _take(side, step):
+                continues = is_wanted(side.records)
         for step in _ending(side):
             _take(side, step)
-            goes_on = goes_on and is_wanted(side.records)
+            continues = continues and is_wanted(side.records)
     finally:
         for client in side.clients:
             client.dismiss()

@@ -1,4 +1,4 @@
-"""`raft log` on a folder: pages, filters, hidden values; read only and without its lock."""
+"""`raft log` on a directory: pages, filters, hidden values; read only and without its lock."""
 
 import io
 import json
@@ -40,8 +40,8 @@ def entries(first, count, term):
 
 
 @pytest.fixture
-def folder(tmp_path):
-    """A folder with entries 1-20 of term 1 and 21-30 of term 2. Its owner still runs, and holds the lock."""
+def directory(tmp_path):
+    """A directory with entries 1-20 of term 1 and 21-30 of term 2. Its owner still runs, and holds the lock."""
     storage = open_storage(tmp_path / "raft", node_id="a", new_incarnation="1" * 32)
     for batch in (entries(1, 20, 1), entries(21, 10, 2)):
         storage.log.append(batch)
@@ -67,14 +67,14 @@ def indices(*arguments):
     return [json.loads(line)["index"] for line in shown("--json", *arguments)]
 
 
-def test_raft_log_shows_the_newest_entries_of_a_folder(folder):
+def test_raft_log_shows_the_newest_entries_of_a_directory(directory):
     assert indices("--limit", "3") == [28, 29, 30]
     assert len(indices()) == 30
     lines = shown("--limit", "1")
     assert lines == ["       30     2  2026-01-01T00:00:30.000  command       shop.sell v1 item=30"]
 
 
-def test_a_page_names_the_command_for_the_next_one(folder):
+def test_a_page_names_the_command_for_the_next_one(directory):
     lines = shown("--from", "5", "--limit", "2")
     assert [line.split()[0] for line in lines[:2]] == ["5", "6"]
     assert lines[2] == "More: manage.py raft log --from 7"
@@ -96,23 +96,23 @@ def test_a_page_names_the_command_for_the_next_one(folder):
         (["--command", "shop.none"], []),
     ],
 )
-def test_a_filter_shows_only_matching_entries(folder, options, expected):
+def test_a_filter_shows_only_matching_entries(directory, options, expected):
     assert indices(*options) == expected
 
 
-def test_the_newest_matches_are_found_far_back(folder, monkeypatch):
+def test_the_newest_matches_are_found_far_back(directory, monkeypatch):
     monkeypatch.setattr(read_log, "WINDOW", 4)
     assert indices("--kind", "no-op") == [1, 21]
     assert indices("--command", "shop.buy", "--limit", "3") == [25, 27, 29]
 
 
-def test_arguments_can_be_hidden(folder):
+def test_arguments_can_be_hidden(directory):
     assert "item" not in "".join(shown("--no-arguments"))
     assert json.loads(shown("--no-arguments", "--json", "--limit", "1")[0])["arguments"] is None
 
 
-def test_a_copied_folder_is_read_and_left_as_it_is(folder, tmp_path):
-    folder.log.append(entries(31, 1, 2))  # the entry is not synced, but a copy has it
+def test_a_copied_directory_is_read_and_left_as_it_is(directory, tmp_path):
+    directory.log.append(entries(31, 1, 2))  # the entry is not synced, but a copy has it
     copy = tmp_path / "copy"
     shutil.copytree(tmp_path / "raft", copy)
     before = {path.name: path.read_bytes() for path in copy.iterdir()}
@@ -120,15 +120,15 @@ def test_a_copied_folder_is_read_and_left_as_it_is(folder, tmp_path):
     assert {path.name: path.read_bytes() for path in copy.iterdir()} == before
 
 
-def test_follow_shows_new_entries(folder, monkeypatch):
+def test_follow_shows_new_entries(directory, monkeypatch):
     looks = iter([entries(31, 2, 2), entries(33, 1, 2)])
 
     def sleep(seconds):
         batch = next(looks, None)
         if batch is None:
             raise KeyboardInterrupt
-        folder.log.append(batch)
-        folder.log.sync()
+        directory.log.append(batch)
+        directory.log.sync()
 
     monkeypatch.setattr(clock, "sleep", sleep)
     assert indices("--follow", "--limit", "1") == [30, 31, 32, 33]

@@ -16,8 +16,8 @@ def cluster(monkeypatch):
     made = mock.Mock(leader_id="a", status=NodeStatus(configuration_index=7))
     servers, goal = dict.fromkeys("abc", Server("ws://host:1")), ("a", "c")
     made.configuration = Configuration("", servers, ("a", "b"), learners=("c",), goal_voters=goal, goal_members=goal)
-    alike = {"connected": True, "may_lead": True, "priority": 0, "lag": 0, "address": "ws://host:1"}
-    made.members = {name: MemberStatus(voter=name != "c", **alike) for name in servers}
+    common = {"connected": True, "may_lead": True, "priority": 0, "lag": 0, "address": "ws://host:1"}
+    made.members = {name: MemberStatus(voter=name != "c", **common) for name in servers}
     monkeypatch.setattr(members, "Cluster", lambda settings: made)
     return made
 

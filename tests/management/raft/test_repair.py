@@ -151,7 +151,7 @@ def test_repair_changes_nothing_without_a_yes(settings, database, monkeypatch):
 
 
 @pytest.mark.parametrize("options", [{"move_aside": None}, {"move_aside": 2}, {"move_aside": 2, "noinput": False}])
-def test_rows_that_no_log_holds_are_set_aside_only_with_their_number(settings, database, options):
+def test_rows_that_no_log_holds_are_moved_aside_only_with_their_number(settings, database, options):
     """Rule: unreplicated rows."""
     with pytest.raises(CommandError, match=r"1 table with 1 row: .* Nothing was changed.* --move-aside 1$"):
         repair(settings, **options)

@@ -1,4 +1,4 @@
-"""Folders and databases that are lost, damaged, exchanged, copied or edited, and disks that fail."""
+"""Directories and databases that are lost, damaged, exchanged, copied or edited, and disks that fail."""
 
 import json
 import os
@@ -32,7 +32,7 @@ def edit(node, sql):
 
 
 def fault(node, **what):
-    """Set the faults that the disk under a node's folder has from now on."""
+    """Set the faults that the disk under a node's directory has from now on."""
     path = node.environment[ENVIRONMENT_VARIABLE]
     with open(f"{path}.new", "w") as file:
         json.dump(what, file)

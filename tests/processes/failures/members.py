@@ -20,11 +20,11 @@ def host_was_removed(operator):
 @provokes("A clone of a host is running")
 def host_runs_twice(operator):
     node = operator.cluster["c"]
-    folder = node.directory.with_name("copy-of-c")
-    shutil.copytree(node.directory, folder, ignore=shutil.ignore_patterns("*.sock"))
-    options = node.options | {"DATA_DIR": str(folder / "raft"), "BIND": f"127.0.0.1:{free_ports(1)[0]}"}
-    copy = operator.cluster.nodes["the copy of c"] = Host(options, folder, node.command, node.environment)
-    copy.environment["RAFTLOG_SQLITE_FILE"] = str(folder / "db.sqlite3")
+    directory = node.directory.with_name("copy-of-c")
+    shutil.copytree(node.directory, directory, ignore=shutil.ignore_patterns("*.sock"))
+    options = node.options | {"DATA_DIR": str(directory / "raft"), "BIND": f"127.0.0.1:{free_ports(1)[0]}"}
+    copy = operator.cluster.nodes["the copy of c"] = Host(options, directory, node.command, node.environment)
+    copy.environment["RAFTLOG_SQLITE_FILE"] = str(directory / "db.sqlite3")
     copy.start()
     yield "a"
     operator.cluster.wait_for(lambda _: (node.status() or {}).get("leader_id"), TIMEOUT, "the member goes on")

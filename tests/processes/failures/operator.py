@@ -36,7 +36,7 @@ class Operator:
         self.written: list[str] = []
         # (host, command) of each step that `raft status` named last. carry_out() takes them.
         self.steps: list[tuple[str, str]] = []
-        # False while a failure is not mended. test_failures.py then takes a new cluster for the next one.
+        # False while a failure is not repaired. test_failures.py then takes a new cluster for the next one.
         self.is_whole = True
         # Those that must be up when all is well. Failures that change the members set it.
         self.members = "abc"

@@ -4,7 +4,7 @@
 def ended(operator):
     operator.cluster["c"].kill()
     yield "a"      # there `raft status` is read, whose steps are then carried out
-    ...            # what no command does, before the steps: settings are mended, a disk has room again
+    ...            # what no command does, before the steps: settings are corrected, a disk has room again
     yield          # the steps have been taken
     ...            # what else the next failure needs
 """

@@ -1,7 +1,7 @@
 """An application process with writers. processes/test_write_lock.py starts it beside a node, and reads its report.
 
 `python -m tests.processes.shelf.load KIND THREADS COUNT` has THREADS threads, each of which calls the method KIND until
-it has done its work COUNT times. With COUNT 0 they go on until standard input ends. The first line that it prints is
+it has done its work COUNT times. With COUNT 0 they continue until standard input ends. The first line that it prints is
 "started", the last one is the report: a JSON object with the fields of main().
 """
 
@@ -39,7 +39,7 @@ class Load:
         self.count_conflicts()
 
     def count_conflicts(self):
-        """Count them where the log gives its verdict: the code above runs a transaction again, and raises nothing."""
+        """Count them where the apply result arrives: the code above retries a transaction, and raises nothing."""
         from raftlog.client.node_log import log_for
 
         log = log_for("default")

@@ -27,10 +27,8 @@ def _certification_skipped() -> list[Patch]:
     ]
 
 
-@mutation(
-    "verdict-depends-on-batch", "entries are certified by what had changed when their batch began", workload="sql"
-)
-def _verdict_depends_on_batch() -> list[Patch]:
+@mutation("result-depends-on-batch", "entries are certified by what had changed when their batch began", workload="sql")
+def _result_depends_on_batch() -> list[Patch]:
     configure_django()
     from raftlog.state_machine import apply
     from raftlog.state_machine.transactions.entry import TransactionEntry
@@ -90,7 +88,7 @@ def _applied_index_apart() -> list[Patch]:
 
     from raftlog.state_machine import apply
     from raftlog.state_machine import batch as run
-    from raftlog.state_machine.metadata import applied as books
+    from raftlog.state_machine.metadata import applied as apply_metadata
 
     held: list[tuple[Any, ...]] = []
 
@@ -100,7 +98,7 @@ def _applied_index_apart() -> list[Patch]:
             write_applied(cursor, *held.pop())
         return done
 
-    original, write_applied = apply.DatabaseStateMachine._transact, books.write_applied
+    original, write_applied = apply.DatabaseStateMachine._transact, apply_metadata.write_applied
     return [
         (apply.DatabaseStateMachine, "_transact", transact),
         (run, "write_applied", lambda cursor, *arguments: held.append(arguments)),

@@ -192,7 +192,7 @@ class Program:
             return int(local.applier.applied_index) if local.database.tables_exist() else 0
 
     def _guarded(self, step: Callable[[Program], None]) -> None:
-        """A statement that the data refuse has changed nothing: the transaction goes on."""
+        """A statement that the data refuse has changed nothing: the transaction continues."""
         if self.attempt.alone:
             step(self)
             return

@@ -58,7 +58,7 @@ def _apply_one_by_one(workload: SqlWorkload, log: list[Entry], end: dict[str, An
                 if outcome != workload.outcomes[entry.index]:
                     text = f"entry {entry.index} alone: {in_words(outcome)}; in the cluster: "
                     text += in_words(workload.outcomes[entry.index])
-                    raise Violation("verdicts are those of a serial run", text)
+                    raise Violation("apply results are those of a serial run", text)
         workload.compare(log[-1].index, "contents", "a serial run", contents(connections[ALIAS].connection))
     finally:
         forget(ALIAS)

@@ -110,7 +110,7 @@ def count_stock(t: Program) -> None:
     t.execute(f'SELECT "stock"."n" FROM "stock" WHERE "stock"."{column}" = %s ORDER BY "stock"."id" ASC', row(t))
 
 
-# Accounts: unique names, automatic keys
+# Accounts: unique names, auto-increment keys
 
 
 def add_account(t: Program) -> None:

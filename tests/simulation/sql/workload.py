@@ -3,7 +3,7 @@
 These promises are checked, besides those of safety.py:
 
 1. Databases at the same index are equal.
-2. Every node gives an entry the same verdict. It is also the verdict of a node that applies the log entry by entry.
+2. An entry has the same apply result on every node, and on a node that applies the log entry by entry.
 3. The applied transactions are run again on a plain SQLite database, one by one in the order of the log. They see the
    same rows and make the same changes.
 4. Each transaction saw one state: that of the entry on which it is based.
@@ -111,7 +111,7 @@ class SqlWorkload:
         self._host_of: dict[str, Host] = {}
         self._machines: dict[str, SqlMachine] = {}
         where = MEMORY if os.path.isdir(MEMORY) else None
-        self._folder = Path(tempfile.mkdtemp(prefix="raftlog-simulation-", dir=where))
+        self._directory = Path(tempfile.mkdtemp(prefix="raftlog-simulation-", dir=where))
         # The virtual time at which each change was first applied, and its entry.
         self._changes: list[tuple[float, int]] = [(-inf, 0)]
         self.holders = Holders(self)
@@ -125,7 +125,7 @@ class SqlWorkload:
         if old is not None:
             old.close()
         alias = f"simulated_{number}_{node.node_id}"
-        host = Host(self, alias, self._folder / f"{number}.sqlite3")
+        host = Host(self, alias, self._directory / f"{number}.sqlite3")
         self._hosts.append(host)
         self._host_of[node.node_id] = host
         machine = self._machines[node.node_id] = SqlMachine(self, host, self.simulation.rng(f"machine {number}"))
@@ -158,7 +158,7 @@ class SqlWorkload:
                 known = self.outcomes[index]
                 if known != outcome or outcome.key != payload[KEY]:
                     text = f"entry {index}: {in_words(known)}; on another node: {in_words(outcome)}"
-                    raise Violation("verdicts agree", text)
+                    raise Violation("apply results agree", text)
                 if outcome.status == APPLIED and payload[0] != OPEN_SESSION and index > self._changes[-1][1]:
                     self._changes.append((self.simulation.now, index))
 
@@ -191,7 +191,7 @@ class SqlWorkload:
     def close(self) -> None:
         with contextlib.ExitStack() as stack:
             stack.push(self._patches)
-            stack.callback(shutil.rmtree, self._folder)
+            stack.callback(shutil.rmtree, self._directory)
             for node_id, host in self._host_of.items():
                 stack.callback(host.close)
                 stack.callback(self._machines[node_id].kill)

@@ -93,7 +93,7 @@ def test_a_missing_table_or_column_is_recognized(database, sql):
 
 
 @pytest.mark.parametrize("sql", ["SELEC 1", "INSERT INTO warehouse_item (id, name, stock) VALUES (1, NULL, 1)"])
-def test_an_error_for_another_reason_is_no_missing_table_or_column(database, sql):
+def test_an_error_for_another_reason_is_not_a_missing_table_or_column(database, sql):
     with pytest.raises(DjangoDatabaseError) as caught, transaction.atomic(), connection.cursor() as cursor:
         cursor.execute(sql)
     assert not lacks_schema(caught.value)

@@ -122,7 +122,7 @@ def log_of(*keys, quantity=1):
     return log
 
 
-def test_repeats_in_one_batch_or_many_end_alike(sqlite, table):
+def test_repeats_in_one_batch_or_many_have_the_same_results(sqlite, table):
     log = log_of(KEY, KEY, IdempotencyName("", "l"), KEY)
     other = LogWriter(bytes(16)).open()
     other.add(commands.take, key=KEY, name="nail", quantity=1)
@@ -189,7 +189,7 @@ def test_keys_are_captured_with_what_was_done_under_them(replicated_sqlite):
     assert seen[0][0] == [("raftlog_idempotencykey", 5)]
 
 
-def test_without_the_table_a_keyed_command_fails_alike_everywhere(replicated_sqlite):
+def test_without_the_table_a_keyed_command_fails_identically_everywhere(replicated_sqlite):
     with replicated_sqlite():
         machine = DatabaseStateMachine("default")
         outcomes = apply_all(machine, log_of(KEY).payloads)

@@ -1,4 +1,4 @@
-"""The books: one statement writes them, every node has the same ones, and no crash leaves half of a checkpoint."""
+"""Apply metadata: one statement writes it, every node has the same, and no crash leaves half of a checkpoint."""
 
 import random
 import sqlite3
@@ -26,12 +26,12 @@ FIRST = 8  # the index of the first transaction: making the tables has used lowe
 
 
 @contextmanager
-def replicated(vendor, folder):
+def replicated(vendor, directory):
     """A new database. Gives a second connection, which sees what a crash would leave: the committed rows."""
     with log_replaced("default", InlineLog()):
         if vendor == "sqlite":
             with (
-                migrated_sqlite(folder),
+                migrated_sqlite(directory),
                 closing(sqlite3.connect(connection.settings_dict["NAME"])) as other,
             ):
                 yield other
@@ -89,7 +89,7 @@ def before_each_statement(monkeypatch, look):
 
 
 @pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
-def test_a_crash_before_any_statement_leaves_the_books_of_a_whole_entry(
+def test_a_crash_before_any_statement_leaves_the_apply_metadata_of_a_whole_entry(
     vendor, tmp_path, monkeypatch, django_db_blocker
 ):
     """The first node restarts after each entry. The second one applies batches, and is looked at all the time."""
@@ -114,7 +114,9 @@ def test_a_crash_before_any_statement_leaves_the_books_of_a_whole_entry(
         assert len({repr(state[checkpoint]) for state in whole}) > 2
 
 
-def test_an_entry_writes_its_row_the_books_and_the_feed_and_nothing_else(tmp_path, monkeypatch, django_db_blocker):
+def test_an_entry_writes_its_row_the_apply_metadata_and_the_feed_and_nothing_else(
+    tmp_path, monkeypatch, django_db_blocker
+):
     statements = []
     with django_db_blocker.unblock(), replicated("sqlite", tmp_path), closing(DatabaseStateMachine()) as machine:
         start = mixed_log()[: FIRST - 1]

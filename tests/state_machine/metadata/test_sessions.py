@@ -1,4 +1,4 @@
-"""Sessions are opened, acknowledged, expired and limited alike on every node, also after a restart."""
+"""Sessions are opened, acknowledged, expired and limited identically on every node, also after a restart."""
 
 import sqlite3
 
@@ -180,7 +180,7 @@ def test_a_sequence_that_the_database_cannot_hold_is_refused(transactions):
 
 
 def test_the_tables_say_the_same_as_the_memory(sqlite):
-    """After any operations, a machine that reads the tables anew has the same sessions."""
+    """After any operations, a machine that reads the tables again has the same sessions."""
     machine = DatabaseStateMachine("default")
     log = opened()
     take = {}

@@ -42,7 +42,7 @@ TABLE = 1  # the number that capture has given to the table t
 
 @pytest.fixture
 def table_schema():
-    """The shape of a table with a key, a unique column, and two others. Rows in these tests are (id, u, a, b)."""
+    """The schema of a table with a key, a unique column, and two others. Rows in these tests are (id, u, a, b)."""
     connection = sqlite3.connect(":memory:")
     connection.execute("CREATE TABLE t (id integer PRIMARY KEY, u text UNIQUE, a integer, b text)")
     yield Schema(connection).table("t")
@@ -66,7 +66,7 @@ def test_a_row_always_has_the_same_hash(image, expected):
     ("left", "right", "same"),
     [(1, 1, True), (1, 1.0, False), ("1", 1, False), ("1", b"1", False), (0.0, -0.0, False), (None, 0, False)],
 )
-def test_values_are_the_same_if_they_are_stored_alike(left, right, same):
+def test_values_are_the_same_if_they_are_stored_identically(left, right, same):
     assert is_same(left, right) is same
     assert (row_hash([left]) == row_hash([right])) is same
 
@@ -172,6 +172,6 @@ OTHER_FORMAT = WriteSet(format=99, base=0, flags=0, tables=[], steps=[], read_ta
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc0", encode_write_set(OTHER_FORMAT)])
-def test_what_is_no_write_set_is_refused(body):
+def test_what_is_not_a_write_set_is_refused(body):
     with pytest.raises(InvalidEntry):
         decode_write_set(body)

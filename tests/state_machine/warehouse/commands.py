@@ -131,7 +131,7 @@ def run_sql(ctx, *, sql: str):
 
 @command
 def add_item_as(ctx, *, role: str) -> list:
-    """Returns the automatic key, and PostgreSQL's role after a rollback to a savepoint."""
+    """Returns the auto-increment key, and PostgreSQL's role after a rollback to a savepoint."""
     run_sql(ctx, sql=f"SET LOCAL ROLE {role}")
     key = Item.objects.create(name=role).pk
     get_or_add(ctx, name=role)

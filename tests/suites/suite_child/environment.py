@@ -13,7 +13,7 @@ from suite_child.contents import SqliteFile
 ENGINE = os.environ.get("SUITE_ENGINE", "stock")  # or "raftlog"
 VENDOR = os.environ.get("SUITE_VENDOR", "sqlite3")
 LOG = os.environ.get("SUITE_LOG", "nodes")  # or "inline", "processes"
-FOLDER = Path(os.environ.get("SUITE_FOLDER", "."))
+DIRECTORY = Path(os.environ.get("SUITE_DIRECTORY", "."))
 IN_MEMORY = os.environ.get("SUITE_MEMORY") == "1"
 NODES = ("a", "b", "c")
 # Nobody needs the databases after the run, so that SQLite need not wait for the disk.
@@ -34,7 +34,7 @@ def database(engine: str, alias: str) -> dict[str, Any]:
         return {"ENGINE": engine, "NAME": postgresql.DATABASE, "TEST": {"NAME": test_name(alias)}, **postgresql.SERVER}
     if IN_MEMORY:
         return {"ENGINE": engine}
-    name = FOLDER / f"{alias}.sqlite3"
+    name = DIRECTORY / f"{alias}.sqlite3"
     return {"ENGINE": engine, "NAME": name, "OPTIONS": SQLITE_OPTIONS, "TEST": {"NAME": test_name(alias)}}
 
 
@@ -50,8 +50,8 @@ def node_database(node: str) -> str:
 
 def database_name(words: str) -> str:
     if VENDOR == "postgresql":
-        return f"suite-{zlib.crc32(str(FOLDER).encode()):08x}-{words}"
-    return str(FOLDER / f"{words}.sqlite3")
+        return f"suite-{zlib.crc32(str(DIRECTORY).encode()):08x}-{words}"
+    return str(DIRECTORY / f"{words}.sqlite3")
 
 
 def look_at(database: str) -> SqliteFile | postgresql.PostgresqlDatabase:
@@ -59,18 +59,18 @@ def look_at(database: str) -> SqliteFile | postgresql.PostgresqlDatabase:
     return postgresql.PostgresqlDatabase(database) if VENDOR == "postgresql" else SqliteFile(database)
 
 
-def node_folder(node: str) -> Path:
-    """The folder of a node's log."""
-    folder = FOLDER / node
-    folder.mkdir(exist_ok=True)
-    return folder / "raft"
+def node_directory(node: str) -> Path:
+    """The directory of a node's log."""
+    directory = DIRECTORY / node
+    directory.mkdir(exist_ok=True)
+    return directory / "raft"
 
 
 # The time-outs are long, because the machine does other things, too. Only node processes use the addresses.
 RAFTLOG = {
     "CLUSTER": "suite",
     "NODE_ID": "a",
-    "DATA_DIR": str(FOLDER / "a" / "raft"),
+    "DATA_DIR": str(DIRECTORY / "a" / "raft"),
     "MEMBERS": {name: f"ws://127.0.0.1:{number}" for number, name in enumerate(NODES, 1)},
     "SECRET_KEYS": ["of a cluster that lives as long as one run of tests"],
     "PROPOSAL_TIMEOUT": 120,

@@ -44,7 +44,7 @@ class InlineCopies:
         for number, applier in enumerate(self.appliers):
             found = applier.apply_alone(index, body)
             if found != apply_result:
-                self.unequal.append(f"entry {index}: verdict {apply_result} here, {found} on replica {number}")
+                self.unequal.append(f"entry {index}: apply result {apply_result} here, {found} on replica {number}")
 
     def compare(self, moment: str) -> None:
         raw = connections[self.alias].connection

@@ -21,7 +21,7 @@ from raftlog.runtime.ports import Proposer
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.processes import ProcessCluster
 from suite_child.contents import different
-from suite_child.environment import FOLDER, NODES, RAFTLOG, VENDOR, look_at, node_database, node_folder
+from suite_child.environment import DIRECTORY, NODES, RAFTLOG, VENDOR, look_at, node_database, node_directory
 from suite_child.postgresql import drop_databases, make_databases
 
 WAIT_TIMEOUT = 120.0  # seconds for the slowest node to apply what the fastest has
@@ -110,7 +110,7 @@ class Copies:
 
 
 class NodeCopies(Copies):
-    """Three `Node`s in this process, with real folders, on a network in memory."""
+    """Three `Node`s in this process, with real directories, on a network in memory."""
 
     def start(self) -> Proposer:
         self._network = MemoryNetwork()
@@ -124,7 +124,7 @@ class NodeCopies(Copies):
         return self._nodes["a"].service
 
     def _start(self, name: str) -> None:
-        settings = load_settings({**RAFTLOG, "NODE_ID": name, "DATA_DIR": str(node_folder(name))})
+        settings = load_settings({**RAFTLOG, "NODE_ID": name, "DATA_DIR": str(node_directory(name))})
         node = Node(settings, channel_factory=self._network.channel_factory(name))
         node.start()
         self._network.register(name, node.service)
@@ -159,7 +159,7 @@ class ProcessCopies(Copies):
     def start(self) -> Proposer:
         self._cluster = ProcessCluster(
             len(NODES),
-            FOLDER,
+            DIRECTORY,
             settings_module="suite_child.settings_node",
             options={key: RAFTLOG[key] for key in ("CLUSTER", "SECRET_KEYS", "PROPOSAL_TIMEOUT", "ELECTION_TIMEOUT")},
         )

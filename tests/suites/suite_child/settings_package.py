@@ -6,7 +6,7 @@ PACKAGE_SETTINGS in the environment is a JSON object: the package's apps as PACK
 import json
 import os
 
-from suite_child.environment import FOLDER, RAFTLOG, databases
+from suite_child.environment import DIRECTORY, RAFTLOG, databases
 
 __all__ = ["RAFTLOG"]  # Django reads it from here
 
@@ -17,7 +17,7 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 USE_TZ = True
 SITE_ID = 1
 STATIC_URL = "/static/"
-MEDIA_ROOT = str(FOLDER / "media")
+MEDIA_ROOT = str(DIRECTORY / "media")
 ROOT_URLCONF = "suite_child.settings_package"
 urlpatterns: list[object] = []
 MIDDLEWARE = [

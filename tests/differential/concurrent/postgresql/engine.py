@@ -25,7 +25,7 @@ from tests.differential.concurrent.postgresql import programs
 from tests.differential.concurrent.postgresql.programs import CLIENTS
 from tests.differential.concurrent.run import Story
 from tests.differential.steps import Step
-from tests.processes.test_orm_postgresql import cluster_of, make_anew, node_databases
+from tests.processes.test_orm_postgresql import cluster_of, node_databases, recreate_database
 
 WAITS: Final = "waits"
 # The kind of a difference that docs/compatibility.md lists. tests/backends/postgresql/test_primary.py has one of each.
@@ -225,7 +225,7 @@ class Engine:
 def opened() -> Iterator[Engine]:
     with node_databases() as server, tempfile.TemporaryDirectory() as path, ExitStack() as stack:
         stock = {**server[0], "NAME": f"{server[1]}_stock", "OPTIONS": {}}
-        make_anew(server, stock["NAME"])
+        recreate_database(server, stock["NAME"])
         admin = stack.enter_context(connect({**server[0], "NAME": "postgres"}))
         stack.callback(admin.execute, f"DROP DATABASE {stock['NAME']} WITH (FORCE)")
         cluster = stack.enter_context(cluster_of(server, Path(path), options={"ELECTION_TIMEOUT": 3.0}))

@@ -1,4 +1,4 @@
-"""The new code's migration. test_upgrade.py applies it while hosts with the old code go on writing."""
+"""The new code's migration. test_upgrade.py applies it while hosts with the old code continue writing."""
 
 from django.db import migrations, models
 
