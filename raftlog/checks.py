@@ -30,7 +30,7 @@ from raftlog.aliases import is_second_alias
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
-from raftlog.backends.sqlite3 import pragmas
+from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.cluster.ask import made_certificates
 from raftlog.cluster.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.conf import Settings

@@ -163,8 +163,8 @@ def _drop_own_tables(alias: str) -> None:
         with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as file:
             file.executescript(f"BEGIN IMMEDIATE; {drops}; COMMIT")
     else:
-        from raftlog.backends.postgresql.gate import Gate
-        from raftlog.backends.postgresql.rewriting import restore_definitions
+        from raftlog.backends.postgresql.locks.gate import Gate
+        from raftlog.backends.postgresql.sql.rewriting import restore_definitions
         from raftlog.snapshots.postgresql import connected
 
         with connection.wrap_database_errors, connected(alias) as raw:

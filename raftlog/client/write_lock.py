@@ -1,7 +1,7 @@
 """Acquires, renews and releases the cluster's write lock for this process (rule: cluster's write lock).
 
-A lock lasts for as long as the process renews it, which a thread does in the background. backends/locking.py decides
-when a transaction needs it.
+A lock lasts for as long as the process renews it, which a thread does in the background.
+backends/sqlite3/locks/cluster_lock.py decides when a transaction needs it.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from django.db import Error as DatabaseError
 from django.db import connections, transaction
 from psycopg.errors import SerializationFailure
 
-from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.client.exceptions import NotReplicable, TransactionTooLarge
 from raftlog.client.retry import retry
 from raftlog.client.server_log import ServerLog

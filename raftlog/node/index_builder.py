@@ -15,8 +15,8 @@ import msgspec
 import psycopg
 from psycopg.pq import ExecStatus
 
-from raftlog.backends.postgresql.concurrent_index import BUILDING, REQUEST, Build, drop_unfinished
-from raftlog.backends.postgresql.settings import set_all
+from raftlog.backends.postgresql.capture.settings import set_all
+from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, REQUEST, Build, drop_unfinished
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock

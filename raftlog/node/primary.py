@@ -16,10 +16,10 @@ import msgspec
 import psycopg
 from django.db import connections
 
-from raftlog.backends.postgresql.gate import Gate
+from raftlog.backends.postgresql.locks.gate import Gate
 from raftlog.backends.postgresql.pooling import direct_parameters, published_address
+from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.sessions import WatchedConnection
-from raftlog.backends.postgresql.setup import own_schema
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.consensus.raft import Raft

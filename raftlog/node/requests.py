@@ -22,7 +22,7 @@ import msgspec
 from django.db import connections
 from msgspec.structs import replace
 
-from raftlog.backends.sqlite3.modules import REQUEST as MODULES
+from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
 from raftlog.backup.make import DESCRIBE_ENTRY
 from raftlog.cluster import reach
 from raftlog.cluster.ask import fetch_status

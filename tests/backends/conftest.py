@@ -8,7 +8,7 @@ import pytest
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
-from raftlog.backends.sqlite3.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
@@ -107,7 +107,7 @@ class Database:
         self.assert_fingerprints(scanned)
 
     def assert_fingerprints(self, versions) -> None:
-        from raftlog.backends.sqlite3.applier import scan
+        from raftlog.backends.sqlite3.apply.applier import scan
         from raftlog.state_machine.transactions.fingerprint import EMPTY
 
         schema = self.replica.applier.schema
@@ -127,8 +127,8 @@ class Database:
 @pytest.fixture(autouse=True)
 def no_pause_by_chance(monkeypatch):
     """On a busy machine, any transaction can be slow enough to be paused. test_pause.py sets its own limit."""
-    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.HOLD_LIMIT", 600.0)
-    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.IDLE_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.IDLE_LIMIT", 600.0)
 
 
 @pytest.fixture

@@ -16,8 +16,9 @@ import pytest
 from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.models import Case, Count, Exists, F, FilteredRelation, Max, OuterRef, Q, Subquery, When
 
-from raftlog.backends import conditions, lookups
-from raftlog.backends.sqlite3 import read_set
+from raftlog.backends import conditions
+from raftlog.backends.sqlite3.capture import read_set
+from raftlog.backends.sqlite3.sql import lookups
 from raftlog.state_machine.sqlite import schema
 from raftlog.state_machine.transactions.versions import WrittenValues
 from tests.backends.tickets import Link, Person, Tag, Team, Ticket, race, two_hosts

@@ -11,8 +11,8 @@ import pytest
 from django.db import IntegrityError, connections, models, transaction
 
 from raftlog import retry_on_conflict
-from raftlog.backends.sqlite3.applier import scan
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.applier import scan
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.client.command import command
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import (

@@ -20,7 +20,7 @@ from django.urls import path
 from rest_framework.decorators import api_view
 
 from raftlog import retry_on_conflict
-from raftlog.backends.locking import TransactionWriteLock
+from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.client import effects
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict

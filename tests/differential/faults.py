@@ -10,13 +10,13 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from raftlog.backends.postgresql import altering as postgresql_altering
-from raftlog.backends.postgresql import apply as postgresql_applier
 from raftlog.backends.postgresql import interceptor as postgresql_control
-from raftlog.backends.postgresql import settings as postgresql_settings
-from raftlog.backends.sqlite3 import altering as sqlite_altering
-from raftlog.backends.sqlite3 import entry as sqlite_entry
-from raftlog.backends.sqlite3 import pause
+from raftlog.backends.postgresql.apply import applier as postgresql_applier
+from raftlog.backends.postgresql.capture import settings as postgresql_settings
+from raftlog.backends.postgresql.schema import altering as postgresql_altering
+from raftlog.backends.sqlite3.apply import entry as sqlite_entry
+from raftlog.backends.sqlite3.locks import pause
+from raftlog.backends.sqlite3.schema import altering as sqlite_altering
 from raftlog.state_machine.transactions.certify import APPLIED
 from tests.simulation.mutation import Patch, patched
 

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from django.db import connection
 
-from raftlog.backends.sqlite3.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints import differences

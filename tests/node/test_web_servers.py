@@ -64,7 +64,7 @@ print(*Group.objects.order_by("pk").values_list("name", flat=True), sep=", ")
 """
 
 INTERRUPTED = """
-from raftlog.backends.sqlite3.write_lock import WriteLock
+from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 holder, impatient, following = (WriteLock(os.environ["DATABASE"], in_memory=False) for _ in range(3))
 open(os.environ["DATABASE"], "w").close()
 holder.take(ahead=True)

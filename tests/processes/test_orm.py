@@ -5,7 +5,7 @@ This is the one cluster of processes in the first tier.
 
 import sqlite3
 
-from raftlog.backends.sqlite3.applier import scan
+from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.state_machine.sqlite.schema import Schema
 from tests.hosts import HostCluster
 

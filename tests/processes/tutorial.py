@@ -17,7 +17,7 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-from raftlog.backends.sqlite3.applier import scan
+from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.testing.processes import ending_with_caller, free_ports

@@ -11,7 +11,7 @@ import pytest
 from django.db import connections, transaction
 
 from raftlog.backends.sqlite3 import idle_pool
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError

@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog.backends.conditions import analyse
-from raftlog.backends.sqlite3 import statements as sqlite
+from raftlog.backends.sqlite3.sql import statements as sqlite
 from raftlog.client.retry import may_write
 from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
 

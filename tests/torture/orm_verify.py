@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from raftlog.backends.sqlite3.applier import scan
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.applier import scan
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.state_machine.sqlite.schema import Schema
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write

@@ -5,8 +5,8 @@ import sqlite3
 
 import pytest
 
-from raftlog.backends.sqlite3.entry import SqliteEntry
-from raftlog.state_machine.transactions.entry import TransactionEntry
+from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
+from raftlog.backends.sqlite3.apply.entry import SqliteEntry
 from tests.torture import orm_verify
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
 from tests.torture.recorded import Orm

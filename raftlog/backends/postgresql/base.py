@@ -17,13 +17,14 @@ from psycopg import IsolationLevel
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
-from raftlog.backends.postgresql import gate, overrides
-from raftlog.backends.postgresql.apply_port import ApplyPort
+from raftlog.backends.postgresql import overrides
+from raftlog.backends.postgresql.apply.apply_port import ApplyPort
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.pooling import NEEDS_DIRECT, direct_parameters, is_node_thread
 from raftlog.backends.postgresql.reading import TableReader
-from raftlog.backends.postgresql.setup import start_session
-from raftlog.backends.postgresql.unblocker import Unblocker
+from raftlog.backends.postgresql.schema.setup import start_session
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import ApplyStopped

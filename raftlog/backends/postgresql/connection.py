@@ -17,7 +17,7 @@ from psycopg.pq import TransactionStatus
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.sessions import Session, WatchedConnection
-from raftlog.backends.postgresql.statements import TWO_PHASE_REFUSAL
+from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
 
 

@@ -23,15 +23,17 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
-from raftlog.backends.postgresql import rewriting, settings, upkeep
-from raftlog.backends.postgresql.altering import Altering
-from raftlog.backends.postgresql.concurrent_index import ConcurrentIndex
+from raftlog.backends.postgresql import upkeep
+from raftlog.backends.postgresql.capture import settings
+from raftlog.backends.postgresql.capture.proof import run_proved
 from raftlog.backends.postgresql.pooling import read_only
-from raftlog.backends.postgresql.proof import run_proved
-from raftlog.backends.postgresql.replayable import as_replay
+from raftlog.backends.postgresql.schema.altering import Altering
+from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
+from raftlog.backends.postgresql.schema.setup import EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
-from raftlog.backends.postgresql.setup import EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING
-from raftlog.backends.postgresql.statements import StatementInfo, describe, replayable
+from raftlog.backends.postgresql.sql import rewriting
+from raftlog.backends.postgresql.sql.replayable import as_replay
+from raftlog.backends.postgresql.sql.statements import StatementInfo, describe, replayable
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State

@@ -18,4 +18,4 @@ class DatabaseIntrospection(OwnTablesHidden, introspection.DatabaseIntrospection
 
 
 class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
-    """The stock schema editor, whose transactions run at READ COMMITTED (see altering.py)."""
+    """The stock schema editor, whose transactions run at READ COMMITTED (see schema/altering.py)."""

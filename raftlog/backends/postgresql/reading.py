@@ -12,12 +12,12 @@ from typing import Any, Final
 import psycopg
 from psycopg.rows import tuple_row
 
-from raftlog.backends.postgresql.gate import begin_consistent
-from raftlog.backends.postgresql.pipeline import Pipeline
-from raftlog.backends.postgresql.row_text import Image, fields
-from raftlog.backends.postgresql.setup import CANONICAL, own_schema
-from raftlog.backends.postgresql.table_schema import PostgreSQLTable, Schema
-from raftlog.backends.postgresql.versions import Versions
+from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.versions import Versions
+from raftlog.backends.postgresql.capture.row_text import Image, fields
+from raftlog.backends.postgresql.locks.gate import begin_consistent
+from raftlog.backends.postgresql.schema.setup import CANONICAL, own_schema
+from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
 from raftlog.state_machine.transactions.table_schema import quoted

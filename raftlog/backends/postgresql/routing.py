@@ -12,10 +12,11 @@ import psycopg
 from psycopg import errors
 from psycopg.errors import Diagnostic
 
-from raftlog.backends.postgresql import gate, sessions
-from raftlog.backends.postgresql.capture import START
+from raftlog.backends.postgresql import sessions
+from raftlog.backends.postgresql.capture.changes import START
+from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.schema.setup import CAPTURED
 from raftlog.backends.postgresql.sessions import Session
-from raftlog.backends.postgresql.setup import CAPTURED
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import clock

@@ -21,11 +21,11 @@ from psycopg.adapt import AdaptersMap
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from raftlog.backends.postgresql import settings
-from raftlog.backends.postgresql.capture import Capture
+from raftlog.backends.postgresql.capture import settings
+from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
-from raftlog.backends.postgresql.setup import READ_ONLY, start_session
-from raftlog.backends.postgresql.table_schema import Catalog, Schema
+from raftlog.backends.postgresql.schema.setup import READ_ONLY, start_session
+from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.runtime import clock, forks
 

@@ -21,14 +21,14 @@ from psycopg import errors, generators
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.sql import quote
 
-from raftlog.backends.postgresql import gate
-from raftlog.backends.postgresql.altering import Altering
-from raftlog.backends.postgresql.apply import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
-from raftlog.backends.postgresql.capture import ROWS
+from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
+from raftlog.backends.postgresql.capture.changes import ROWS
+from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
+from raftlog.backends.postgresql.schema.altering import Altering
+from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.sessions import Session
-from raftlog.backends.postgresql.setup import ADVISORY_KEY
-from raftlog.backends.postgresql.unblocker import Unblocker
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.exceptions import (

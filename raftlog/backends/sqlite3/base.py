@@ -16,15 +16,15 @@ from django.db.backends.sqlite3 import base as stock
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
-from raftlog.backends.sqlite3.apply_port import ApplyPort
+from raftlog.backends.sqlite3.apply.apply_port import ApplyPort
 from raftlog.backends.sqlite3.connection import Connection, Cursor
-from raftlog.backends.sqlite3.connection_lock import gate
 from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
-from raftlog.backends.sqlite3.forking import transactions, wrappers
 from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
+from raftlog.backends.sqlite3.locks.connection_lock import gate
+from raftlog.backends.sqlite3.locks.forking import transactions, wrappers
+from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.backends.sqlite3.write_lock import WriteLock
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import DatabaseLocked, TransactionConflict, TransactionNotProposed
 from raftlog.client.node_log import log_for

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftlog.backends.sqlite3.authorizer import Authorizer
 from raftlog.backends.sqlite3.file import cluster_id_of
+from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 
 
 class DatabaseState:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import atexit
 from typing import Final
 
-from raftlog.backends.sqlite3.connection_lock import gate
+from raftlog.backends.sqlite3.locks.connection_lock import gate
 from raftlog.backends.sqlite3.transaction import Transaction
 
 MAX_KEPT: Final = 16  # for all databases together

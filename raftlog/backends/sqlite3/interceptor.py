@@ -16,11 +16,11 @@ from functools import partial
 from typing import Any, Final
 
 from raftlog.backends.sqlite3 import upkeep
+from raftlog.backends.sqlite3.capture.fast_insert import FastInsert
+from raftlog.backends.sqlite3.capture.writer import Writer
 from raftlog.backends.sqlite3.connection import GuardedCursor
-from raftlog.backends.sqlite3.fast_insert import FastInsert
-from raftlog.backends.sqlite3.statements import StatementInfo, describe
+from raftlog.backends.sqlite3.sql.statements import StatementInfo, describe
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable

@@ -19,7 +19,7 @@ from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
-from raftlog.backends.sqlite3.fast_insert import PlainInsert
+from raftlog.backends.sqlite3.capture.fast_insert import PlainInsert
 from raftlog.client import effects
 
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.backends.reading import BaseSnapshot
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.virtual_contents import answers, is_whole, keeps_content
 from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable

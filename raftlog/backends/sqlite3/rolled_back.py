@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from operator import length_hint
 from typing import Any, Final
 
-from raftlog.backends.altering import BaseAltering
-from raftlog.backends.locking import TransactionWriteLock
+from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
+from raftlog.backends.sqlite3.schema.base_altering import BaseAltering
 from raftlog.backends.transaction import BaseTransaction
 from raftlog.client import effects
 from raftlog.client.exceptions import (

@@ -14,9 +14,9 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from raftlog.backends.sqlite3.apply.entry import read_statistics
 from raftlog.backends.sqlite3.connection import GuardedCursor
-from raftlog.backends.sqlite3.entry import read_statistics
-from raftlog.backends.sqlite3.statements import StatementInfo
+from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable

@@ -11,7 +11,7 @@ import psycopg
 from django.db import connections
 from psycopg.conninfo import make_conninfo
 
-from raftlog.backends.postgresql.apply import TransactionApplier
+from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus

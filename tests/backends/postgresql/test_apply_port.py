@@ -7,8 +7,8 @@ import psycopg
 import pytest
 from django.db import OperationalError, transaction
 
-from raftlog.backends.postgresql.apply_port import ApplyPort
-from raftlog.backends.postgresql.unblocker import parameters_of
+from raftlog.backends.postgresql.apply.apply_port import ApplyPort
+from raftlog.backends.postgresql.locks.unblocker import parameters_of
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints.differences import remainders

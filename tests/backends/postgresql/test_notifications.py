@@ -6,8 +6,8 @@ import psycopg
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.apply import ABORTED
-from raftlog.backends.postgresql.rewriting import restore_definitions, rewritten
+from raftlog.backends.postgresql.apply.applier import ABORTED
+from raftlog.backends.postgresql.sql.rewriting import restore_definitions, rewritten
 from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from tests.backends.postgresql import Cluster, connect, settings

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from django.db import connection
 
-from raftlog.backends.postgresql import unblocker
+from raftlog.backends.postgresql.locks import unblocker
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
 from raftlog.consensus.entries import TRANSACTION, client_payload

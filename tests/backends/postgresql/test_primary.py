@@ -7,7 +7,8 @@ import psycopg
 import pytest
 from django.db import OperationalError, connections, transaction
 
-from raftlog.backends.postgresql import gate, settings
+from raftlog.backends.postgresql.capture import settings
+from raftlog.backends.postgresql.locks import gate
 from raftlog.client.exceptions import (
     NotReplicable,
     TransactionConflict,

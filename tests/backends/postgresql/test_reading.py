@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.backends.postgresql.apply import TransactionApplier
+from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.fingerprints import differences as divergence
 from raftlog.fingerprints import digest

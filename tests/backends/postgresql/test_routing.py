@@ -7,7 +7,7 @@ from django.db import InternalError, OperationalError, transaction
 from psycopg.types import TypeInfo
 from psycopg.types.hstore import register_hstore
 
-from raftlog.backends.postgresql.settings import query
+from raftlog.backends.postgresql.capture.settings import query
 from tests.backends.postgresql import SCHEMA, Cluster
 
 TABLES = f"""{SCHEMA}

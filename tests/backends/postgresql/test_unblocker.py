@@ -9,8 +9,8 @@ from unittest.mock import MagicMock
 import psycopg
 import pytest
 
-from raftlog.backends.postgresql import unblocker as unblocking
-from raftlog.backends.postgresql.unblocker import BLOCKING_TIMEOUT, Unblocker
+from raftlog.backends.postgresql.locks import unblocker as unblocking
+from raftlog.backends.postgresql.locks.unblocker import BLOCKING_TIMEOUT, Unblocker
 from tests.backends import postgresql
 from tests.waiting import wait_until
 

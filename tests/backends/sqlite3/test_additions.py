@@ -38,7 +38,7 @@ class Tally(models.Model):
 
 @pytest.fixture
 def cluster(request, tmp_path, django_db_blocker, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.HOLD_LIMIT", 60.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 60.0)
     with django_db_blocker.unblock():
         made = Cluster(tmp_path, 2, **getattr(request, "param", {}))
         with made.hosts[0].connection.schema_editor() as editor:

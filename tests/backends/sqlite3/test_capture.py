@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.backends.sqlite3.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.transactions.write_set import decode_write_set

@@ -13,8 +13,8 @@ from django.test.utils import CaptureQueriesContext
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.backends.sqlite3.applier import scan
-from raftlog.backends.sqlite3.fast_insert import Uncertain, stored
+from raftlog.backends.sqlite3.apply.applier import scan
+from raftlog.backends.sqlite3.capture.fast_insert import Uncertain, stored
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off
 from raftlog.state_machine.sqlite.schema import affinity
 from raftlog.state_machine.transactions.fingerprint import EMPTY

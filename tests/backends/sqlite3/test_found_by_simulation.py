@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from django.db import models, transaction
 
-from raftlog.backends.sqlite3.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.client.exceptions import TransactionConflict, UniqueConflict
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, end_with

@@ -9,8 +9,8 @@ from math import inf
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.backends.sqlite3.hold_limit import IDLE_LIMIT
-from raftlog.backends.sqlite3.write_lock import watchdog
+from raftlog.backends.sqlite3.locks.hold_limit import IDLE_LIMIT
+from raftlog.backends.sqlite3.locks.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
@@ -27,7 +27,7 @@ COUNT = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i 
 
 @pytest.fixture
 def short_limit(monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.HOLD_LIMIT", 0.01)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 0.01)
 
 
 def be_paused(host, *, is_slow=False):
@@ -46,7 +46,7 @@ def elsewhere(host, sql):
 
 
 def test_an_idle_transaction_lets_others_on_its_host_commit_and_continues_without_a_lock(cluster, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.IDLE_LIMIT", IDLE_LIMIT)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.IDLE_LIMIT", IDLE_LIMIT)
     one, two, _ = cluster.hosts
     local = one.connection.local_transaction
     with Effects(), transaction.atomic(one.name):
@@ -196,7 +196,7 @@ def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cl
     """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""
     host = cluster.hosts[0]
     host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2), ('c', 3)")
-    monkeypatch.setattr("raftlog.backends.sqlite3.hold_limit.INTERRUPT_AFTER", 0.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.INTERRUPT_AFTER", 0.0)
     raw, local = host.connection.connection, host.connection.local_transaction
     interrupted = pytest.raises(TransactionConflict, match="long statement")
     with Effects(), interrupted, transaction.atomic(host.name), local.lock:  # the lock keeps a pause from coming first

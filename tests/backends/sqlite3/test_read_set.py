@@ -10,7 +10,7 @@ from django.contrib.auth.models import Group, Permission, User
 from django.contrib.contenttypes.models import ContentType
 from django.db import transaction
 
-from raftlog.backends.sqlite3.statements import describe
+from raftlog.backends.sqlite3.sql.statements import describe
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.state_machine.sqlite.schema import Schema

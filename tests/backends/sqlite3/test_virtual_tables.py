@@ -9,7 +9,7 @@ from contextlib import closing, nullcontext, suppress
 import pytest
 from django.db import IntegrityError, OperationalError, transaction
 
-from raftlog.backends.sqlite3 import authorizer
+from raftlog.backends.sqlite3.sql import authorizer
 from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.effects import Effects
 from raftlog.client.exceptions import NotReplicable, TransactionConflict

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 from django.db import transaction
 
-from raftlog.backends.sqlite3 import write_lock
-from raftlog.backends.sqlite3.write_lock import Watchdog, WriteLock
+from raftlog.backends.sqlite3.locks import write_lock
+from raftlog.backends.sqlite3.locks.write_lock import Watchdog, WriteLock
 from raftlog.client.exceptions import DatabaseLocked
 from tests.waiting import wait_until
 
@@ -70,7 +70,7 @@ def test_the_write_lock_passes_between_processes(tmp_path):
     mine = WriteLock(str(path), in_memory=False)
     mine.take()
     code = (
-        "from raftlog.backends.sqlite3.write_lock import WriteLock\n"
+        "from raftlog.backends.sqlite3.locks.write_lock import WriteLock\n"
         f"write_lock = WriteLock({str(path)!r}, in_memory=False)\n"
         "print('asks', flush=True); write_lock.take(); print('has it', flush=True); input()"
     )
@@ -89,7 +89,7 @@ def test_the_write_lock_passes_between_processes(tmp_path):
 
 WRITER = """
 import sys
-from raftlog.backends.sqlite3.write_lock import WriteLock
+from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 write_lock = WriteLock(sys.argv[1], in_memory=False)
 print("asks", flush=True)
 write_lock.take()
@@ -163,7 +163,7 @@ def test_the_holder_of_the_clusters_write_lock_goes_before_the_queue_and_a_wait_
 
 @needs_proc
 def test_a_holder_that_is_stopped_is_named(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.write_lock.LONG_WAIT", 0.2)
+    monkeypatch.setattr("raftlog.backends.sqlite3.locks.write_lock.LONG_WAIT", 0.2)
     path = tmp_path / "db.sqlite3"
     writer = Writer(path)
     assert writer.has_it()

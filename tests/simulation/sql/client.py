@@ -149,7 +149,7 @@ class SqlClient:
             else:
                 program.together(rng.choices(steps.TICKETS, k=rng.choice((1, 1, 2))), immediate=immediate)
         elif kind < profile.schema_share / 5:
-            program.together([steps.remake_directory], remake=True)
+            program.together([steps.remake_folder], remake=True)
         elif kind < profile.schema_share:
             program.together([rng.choice(steps.SCHEMA_STEPS)])
         elif kind < profile.schema_share + 0.2:

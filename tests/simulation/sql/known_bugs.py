@@ -14,8 +14,8 @@ from tests.simulation.workload import configure_django
 @mutation("certification-skipped", "a transaction is applied whatever changed since it ran", workload="sql")
 def _certification_skipped() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.entry import SqliteEntry
-    from raftlog.state_machine.transactions import entry as transaction_entry
+    from raftlog.backends.sqlite3.apply import base_entry as transaction_entry
+    from raftlog.backends.sqlite3.apply.entry import SqliteEntry
 
     def old_image(self: Any, table_schema: Any, key: list[Any], before: bytes) -> Any:
         return original(self, table_schema, key, b"")
@@ -30,8 +30,8 @@ def _certification_skipped() -> list[Patch]:
 @mutation("result-depends-on-batch", "entries are certified by what had changed when their batch began", workload="sql")
 def _result_depends_on_batch() -> list[Patch]:
     configure_django()
+    from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
     from raftlog.state_machine import apply
-    from raftlog.state_machine.transactions.entry import TransactionEntry
 
     # Of the connection's batch under way: positions at its begin.
     begins: dict[int, Any] = {}
@@ -73,7 +73,7 @@ def _capture_kept_after_rollback() -> list[Patch]:
 @mutation("stale-triggers", "triggers stay as they are when the schema has changed", workload="sql")
 def _stale_triggers() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.capture import Capture
+    from raftlog.backends.sqlite3.capture.triggers import Capture
 
     def renew(self: Capture) -> None:
         self.schema.refresh()

@@ -32,7 +32,7 @@ from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from raftlog.backends.sqlite3 import pause
+from raftlog.backends.sqlite3.locks import pause
 from raftlog.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry

@@ -7,7 +7,7 @@ import pytest
 from django.db import connection
 
 import raftlog
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.client import propose
 from raftlog.client.session import ClientSession
 from raftlog.cluster.entries import describe

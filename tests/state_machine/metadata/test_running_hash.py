@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from django.db import connection
 
-from raftlog.backends.sqlite3.applier import scan
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.applier import scan
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.consensus.entries import TRANSACTION, client_payload
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata import running_hash

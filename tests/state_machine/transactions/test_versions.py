@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.backends.sqlite3.versions import Versions
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.state_machine.transactions import versions as versions_module
 
 

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.backends.sqlite3.entry import SqliteEntry
+from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
+from raftlog.backends.sqlite3.apply.entry import SqliteEntry
 from raftlog.runtime import clock
-from raftlog.state_machine.transactions.entry import TransactionEntry
 
 
 def skip_certification_of_reads() -> None:

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager
 from typing import Final
 
 from raftlog.backends.freshness import Freshness
-from raftlog.backends.locking import TransactionWriteLock
+from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.transaction import Transaction
 from tests.simulation.mutation import patched
 

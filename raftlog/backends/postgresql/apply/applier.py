@@ -1,0 +1,518 @@
+"""Applies transaction entries to PostgreSQL (rules: primary, commit).
+
+The primary commits the prepared transaction. Every other host repeats its rows, with session_replication_role set to
+`replica`, so the connection's role must be allowed to set that parameter. No triggers fire, because their effects were
+captured on the primary, which has also checked the foreign keys. Nothing is certified: a row that differs from what the
+transaction saw means that a database has diverged.
+
+This runs in the connection's thread, without a lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+import msgspec
+import psycopg
+from psycopg import errors
+
+from raftlog.backends.postgresql.apply.pipeline import CHANGES_A_ROW, Pipeline
+from raftlog.backends.postgresql.apply.versions import Versions
+from raftlog.backends.postgresql.capture import notifications, sequences
+from raftlog.backends.postgresql.capture.proof import run_proved
+from raftlog.backends.postgresql.capture.row_text import record
+from raftlog.backends.postgresql.capture.settings import set_all
+from raftlog.backends.postgresql.locks.gate import SCHEMA_CHANGES, Gate
+from raftlog.backends.postgresql.locks.unblocker import parameters_of
+from raftlog.backends.postgresql.schema.rows import TableRows
+from raftlog.backends.postgresql.schema.setup import CANONICAL, make_tables
+from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.sql import rewriting
+from raftlog.consensus.entries import KEY
+from raftlog.state_machine.failures import describe_refusal, is_refusal
+from raftlog.state_machine.metadata.changes import Group
+from raftlog.state_machine.metadata.running_hash import encode_differences
+from raftlog.state_machine.transactions.altered import adopt
+from raftlog.state_machine.transactions.applier import BaseApplier
+from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, sum_of
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.versions import TableVersions
+from raftlog.state_machine.transactions.write_set import (
+    HAS_NOTIFICATIONS,
+    Abort,
+    Checksum,
+    CommandResult,
+    Deletes,
+    Fragment,
+    Inserts,
+    Notifications,
+    Origin,
+    Primary,
+    Replay,
+    SearchPath,
+    SequencePositions,
+    Statement,
+    Step,
+    Updates,
+    UpkeepStatement,
+    WriteSet,
+    row_hash,
+)
+
+# Apart from expired fragments, these are the only reasons for which all hosts reject the entry of a transaction.
+OLD_EPOCH: Final = "the primary has changed since the transaction began"
+ABORTED: Final = "the transaction was rolled back, because its commit took too long"
+DUPLICATE_COMMAND: Final = "its command has run already"
+
+# Step type -> the method of _Entry that applies it.
+_STEPS: Final[dict[type, str]] = {
+    Inserts: "_insert",
+    Updates: "_update",
+    Deletes: "_delete",
+    SequencePositions: "_move_sequences",
+    SearchPath: "_use_path",
+    Notifications: "_notify",
+    Statement: "_statement",
+    Replay: "_replay",
+    Primary: "_change_primary",
+    Abort: "_abort",
+    Fragment: "_store",
+    Checksum: "_establish",
+    UpkeepStatement: "_upkeep",
+}
+_decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
+
+# During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
+_AS_WHEN_IT_RAN: Final = (
+    "SET LOCAL session_replication_role = origin; SET LOCAL raftlog.rows = '-'; SET LOCAL raftlog.rows_left = '-'"
+)
+_ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
+    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
+)
+# The session's settings between batches that are sent as one message. Setting session_replication_role for each would
+# discard all query plans. A plan that is kept must also suit its table after that has grown.
+_PIPELINED: Final = CANONICAL | {
+    "role": "none",
+    "session_replication_role": "replica",
+    "raftlog.rows": "+",
+    "enable_seqscan": "off",
+    "jit": "off",
+}
+_SWAP_SETTINGS: Final = """
+SELECT name, coalesce(current_setting(name, true), ''), set_config(name, value, false)
+FROM unnest(%s::text[], %s::text[]) AS given (name, value)"""
+_DUPLICATE: Final = 'duplicate key value violates unique constraint "{}"'
+_SET_PATH: Final = """
+SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest(%s::text[]))), ','), true)"""
+
+
+class TransactionApplier(BaseApplier):
+    """The BaseApplier for PostgreSQL."""
+
+    cursor: Pipeline
+    schema: Schema
+    versions: Versions
+
+    def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
+        cursor = Pipeline(cursor.connection)
+        schema = Schema(cursor, project_schema)
+        super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema), binary=True)
+        self.entry_class = _Entry
+        # Whether the settings for applying entries are in effect, or None if that is uncertain.
+        self.is_entered: bool | None = False
+        # The search path while is_entered, or None if it is unknown.
+        self.path: str | None = None
+        # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
+        self.on_error: Callable[[psycopg.Error], None] = lambda error: None
+        self.notified: set[tuple[str, str]] = set()  # the channels and payloads of this transaction
+        self.node_id = ""  # of the node that applies the log through this connection, if any
+        self.has_rows = False  # whether this connection has itself committed the rows of the entry: a test database
+        self.command_result: CommandResult | None = None  # see TransactionPort.take_command_result()
+        self._gate: Gate | None = None
+        self._lost_epoch = 0  # the last one in which this server has lost a transaction, and so has closed its gate
+        # The settings that pipelined() has replaced in the session, until end_pipelining().
+        self._replaced: dict[str, str] = {}
+
+    def make_tables(self) -> None:
+        """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
+        make_tables(self.cursor, lambda: self.create_tables(self._scan))
+        self.schema.forget()
+
+    def _scan(self) -> dict[str, bytes]:
+        self.begun()
+        self.enter()
+        return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
+
+    # On the primary
+
+    @contextmanager
+    def gate(self) -> Iterator[Gate]:
+        """Yield the gate, which has a connection of its own. An error in the block is never an entry's result."""
+        try:
+            if self._gate is None:
+                self._gate = Gate(psycopg.Connection.connect(**parameters_of(self.connection), autocommit=True))
+            yield self._gate
+        except psycopg.Error as error:
+            self.close()
+            raise psycopg.OperationalError(f"the transactions on this server cannot be ended: {error}") from error
+
+    def close(self) -> None:
+        if self._gate is not None:
+            self._gate.connection.close()
+            self._gate = None
+
+    def commit_prepared(self, origin: Origin, *, changes_schema: bool) -> bool:
+        """Commit a transaction of this server. Returns False if it was lost, so that its rows must be applied."""
+        if self._lost_epoch != origin.epoch:
+            with self.gate() as gate:
+                if gate.commit(origin.gid, changes_schema=changes_schema):
+                    self.cursor.defer("DELETE FROM raftlog.markers WHERE gid = %s", [origin.gid])
+                    return True
+                gate.close()  # others may have taken the locks that it had
+            self._lost_epoch = origin.epoch
+        return False
+
+    # Called by the owner of the transaction
+
+    @contextmanager
+    def pipelined(self) -> Iterator[None]:
+        """Open a transaction that defers its statements. Call end_pipelining() before any other kind of transaction.
+
+        The settings, prepared statements and versions are kept from one such transaction to the next.
+        """
+        if self.cursor.is_full:
+            self.end_pipelining()
+        if not self._replaced:
+            self.versions.forget()
+            self._replaced = self._swap_settings(_PIPELINED | {"search_path": quoted(self.schema.project_schema)})
+        self.is_entered, self.path = True, self.schema.default_path
+        self.notified.clear()
+        try:
+            with self.cursor.transaction():
+                yield
+        except BaseException:
+            with suppress(psycopg.OperationalError):  # the connection is lost
+                self.end_pipelining()
+            raise
+
+    def end_pipelining(self) -> None:
+        if self._replaced:
+            self.begun()
+            self.cursor.deallocate()
+            self._swap_settings(dict(reversed(self._replaced.items())))
+            self._replaced = {}
+
+    def _swap_settings(self, settings: Mapping[str, str]) -> dict[str, str]:
+        rows = self.cursor.execute(_SWAP_SETTINGS, (list(settings), list(settings.values()))).fetchall()
+        return {name: before for name, before, _ in rows}
+
+    def begun(self) -> None:
+        self.notified.clear()
+        self.versions.forget()
+        self.is_entered = False
+
+    def enter(self) -> None:
+        """Switch to the settings for applying entries, until the transaction ends."""
+        if not self.is_entered:
+            self.cursor.execute(f"{_ENTER}; SET LOCAL search_path = {quoted(self.schema.project_schema)}".encode())
+            self.is_entered, self.path = True, self.schema.default_path
+
+    def use_path(self, schemas: str) -> None:
+        """Use the origin's search path, because indexes and constraints may call functions by name."""
+        if schemas != self.path:
+            self.cursor.defer(_SET_PATH, (schemas,))
+            self.path = schemas
+
+    def prepare(self) -> None:
+        self.enter()
+        self.use_path(self.schema.default_path)
+        self.schema.refresh_to(self.versions.positions().last_schema)
+
+    def undo(self) -> None:
+        self.cursor.execute("ROLLBACK TO raftlog_entry")
+        self.path = None
+        self.schema.forget()
+
+    def apply_result_of(self, error: psycopg.Error) -> ApplyResult:
+        self.on_error(error)
+        # The server's message is localized, but an apply result must be identical on every node.
+        diagnostics = error.diag
+        if isinstance(error, (errors.UniqueViolation, errors.ExclusionViolation)):
+            return ApplyResult(ApplyStatus.UNIQUE_CONFLICT, _DUPLICATE.format(diagnostics.constraint_name))
+        if isinstance(error, psycopg.IntegrityError):
+            violated = diagnostics.constraint_name or f"NOT NULL of column {diagnostics.column_name}"
+            return ApplyResult(ApplyStatus.INTEGRITY, f"table {diagnostics.table_name}: {violated} is violated")
+        if is_refusal(error):
+            return ApplyResult(ApplyStatus.REFUSED, describe_refusal(error))
+        raise error
+
+    @contextmanager
+    def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
+        self.cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL raftlog.rows = '+'")
+        self.begun()
+        try:
+            yield
+            self.cursor.execute("COMMIT")
+        except BaseException:
+            if not self.connection.closed:
+                self.cursor.execute("ROLLBACK")
+            raise
+
+
+class _Entry:
+    """One entry that is being applied. BaseApplier uses it like a TransactionEntry."""
+
+    def __init__(self, applier: TransactionApplier, index: int, write_set: WriteSet) -> None:
+        self.applier, self.index, self.write_set = applier, index, write_set
+        self.cursor, self.schema, self.versions = applier.cursor, applier.schema, applier.versions
+        self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
+        self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
+        self._unlike_origin: list[str] = []  # those of them whose rows differ from the primary's
+
+    def run(self) -> ApplyResult:
+        write_set, origin = self.write_set, self.write_set.origin
+        has_rows = origin is not None and self._admit(origin)
+        if not has_rows or write_set.flags & HAS_NOTIFICATIONS:
+            for step in write_set.steps:
+                if not has_rows or isinstance(step, Notifications):
+                    self._step(step)
+        if origin is not None:
+            self._record(origin, has_rows=has_rows)
+        return APPLIED
+
+    def _admit(self, origin: Origin) -> bool:
+        """Raise Refused unless the transaction may commit. Returns whether this database now has its rows."""
+        applier, recent = self.applier, self.versions.open()
+        if origin.epoch != (recent.primary.epoch if recent.primary else 0):
+            raise Refused(ApplyStatus.CONFLICT, OLD_EPOCH)
+        if origin.gid in recent.aborted:
+            raise Refused(ApplyStatus.CONFLICT, ABORTED)
+        if origin.command is not None:
+            sql = f"DELETE FROM {self.versions.own}raftlog_commands WHERE key = %s"
+            if not self.cursor.execute(sql.encode(), [origin.command.header[KEY]]).rowcount:
+                raise Refused(ApplyStatus.CONFLICT, DUPLICATE_COMMAND)
+        self.is_certified = True
+        if self._is_primary(recent.primary):
+            return applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
+        return applier.has_rows
+
+    def _is_primary(self, primary: Primary | None) -> bool:
+        return primary is not None and primary.node_id == self.applier.node_id
+
+    def _step(self, step: Step) -> None:
+        getattr(self, _STEPS[type(step)])(step)
+
+    def _move_sequences(self, step: SequencePositions) -> None:
+        may_go_back = self.versions.open().last_data <= self.write_set.base
+        for position in step.positions:
+            self.cursor.defer(sequences.MOVE, [*position, may_go_back])
+
+    def _use_path(self, step: SearchPath) -> None:
+        self.applier.use_path(step.schemas)
+
+    def _notify(self, step: Notifications) -> None:
+        self.cursor.defer(notifications.SEND, [list(column) for column in zip(*step.sent, strict=True)])
+        self.applier.notified.update(step.sent)
+
+    def _store(self, step: Fragment) -> None:
+        self.applier.fragments.store(step, self.applier.log_time)
+
+    def _establish(self, step: Checksum) -> None:
+        self.versions.establish(step.table, Remainder(step.since, step.sum))
+
+    def _upkeep(self, step: UpkeepStatement) -> None:
+        self.applier.upkeep.append(step)
+
+    # The primary
+
+    def _change_primary(self, step: Primary) -> None:
+        recent = self.versions.open()
+        if step.epoch != (recent.primary.epoch if recent.primary else 0):
+            raise Refused(ApplyStatus.CONFLICT, "another entry has changed the primary meanwhile")
+        if self._is_primary(recent.primary) or self._is_primary(step):
+            with self.applier.gate() as gate:
+                gate.close()
+                if self._is_primary(step):
+                    gate.open(self.index)
+                else:
+                    gate.end_advisory_locks()
+        recent.primary, recent.aborted = Primary(step.node_id, step.address, self.index), ()
+
+    def _abort(self, step: Abort) -> None:
+        recent = self.versions.open()
+        recent.aborted += (step.gid,)
+        if self._is_primary(recent.primary):
+            with self.applier.gate() as gate:
+                gate.roll_back(step.gid)
+
+    # Rows
+
+    def _table(self, number: int) -> PostgreSQLTable:
+        name, digest = self.write_set.tables[number]
+        table_schema = self.schema.find(name)
+        if table_schema is None or table_schema.digest != digest:
+            raise Refused(ApplyStatus.CONFLICT, f"table {name} is missing, or has other columns than on the primary")
+        return table_schema
+
+    def _insert(self, step: Inserts) -> None:
+        table_schema, rows = self._table(step.table), step.rows
+        literals = [table_schema.literal(image) for image in rows]
+        if len(rows) == 1:
+            self.cursor.defer(table_schema.insert_one, literals)
+        else:
+            self.cursor.defer(table_schema.insert(), [literals])
+
+    def _update(self, step: Updates) -> None:
+        table_schema = self._table(step.table)
+        width, changed = len(table_schema.key), step.columns
+        if not changed:
+            return
+        predicted = self._predicted(table_schema, step)
+        keeps_unique = table_schema.unique.isdisjoint(changed)
+        if predicted or (keeps_unique and len({tuple(row[:width]) for row in step.rows}) == len(step.rows)):
+            batches = [step.rows]
+        else:  # row by row, in the order that succeeded on the primary
+            batches = [[row] for row in step.rows]
+        for rows in batches:
+            before = predicted or self._old_images(table_schema, rows)
+            after = [list(image) for image in before]
+            for row, new in zip(rows, after, strict=True):
+                for position, value in zip(changed, row[width + 1 :], strict=True):
+                    new[position] = value
+            if predicted:
+                sql = table_schema.update_if_unchanged(changed)
+                for row, old, new in zip(rows, before, after, strict=True):
+                    self.cursor.defer(sql, [table_schema.literal(new), *row[:width], record(old)], CHANGES_A_ROW)
+            else:
+                self._write(table_schema, changed, rows, after)
+
+    def _write(
+        self, table_schema: PostgreSQLTable, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
+    ) -> None:
+        literals = [table_schema.literal(new) for new in after]
+        parameters: list[Any]
+        if table_schema.hidden_key:
+            sql, parameters = table_schema.update_one(changed), [table_schema.key_literal(rows[0])]
+        elif set(table_schema.key).isdisjoint(changed):
+            sql, parameters = table_schema.update_from_rows(changed), []
+        else:
+            sql, parameters = table_schema.update_key(changed), table_schema.key_arrays(rows)
+        if self.cursor.execute(sql.encode(), [literals, *parameters]).rowcount != len(rows):
+            raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} no longer exists")
+
+    def _delete(self, step: Deletes) -> None:
+        table_schema = self._table(step.table)
+        if before := self._predicted(table_schema, step):
+            for row, old in zip(step.rows, before, strict=True):
+                self.cursor.defer(table_schema.delete_if_unchanged, [*row[:-1], record(old)], CHANGES_A_ROW)
+            return
+        for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
+            self._old_images(table_schema, rows)
+            keys = [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
+            self.cursor.defer(table_schema.delete_by_key(), keys)
+
+    def _predicted(self, table_schema: PostgreSQLTable, step: Updates | Deletes) -> list[tuple[Any, ...]]:
+        """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
+        must_read = table_schema.hidden_key or len(step.old) != len(step.rows)
+        if must_read or not self.cursor.defers:
+            return []
+        hashes = (row[len(table_schema.key)] for row in step.rows)
+        is_seen = all(not seen or seen == row_hash(old) for seen, old in zip(hashes, step.old, strict=True))
+        return list(step.old) if is_seen else []
+
+    def _old_images(self, table_schema: PostgreSQLTable, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
+        """Return the current images in the order of `rows`. Raises Refused if one is missing or has changed."""
+        width = len(table_schema.key)
+        if table_schema.hidden_key:
+            found = self.cursor.execute(
+                table_schema.select_by_key().encode(), [table_schema.key_literal(rows[0])]
+            ).fetchall()
+            images = {1: tuple(rows[0][:width])} if found else {}
+        else:
+            found = self.cursor.execute(table_schema.select_by_key().encode(), table_schema.key_arrays(rows)).fetchall()
+            images = {number: table_schema.image(literal) for number, literal in found}
+        old = []
+        for number, row in enumerate(rows, 1):
+            image = images.get(number)
+            if image is None:
+                reason = f"row {row[:width]!r} of table {table_schema.name} no longer exists"
+                raise Refused(
+                    ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])) if row[width] else None
+                )
+            # In a schema entry, computed values may differ until _record() has adopted the primary's.
+            if not self.write_set.is_schema and row[width] and row_hash(image) != row[width]:
+                reason = f"row {row[:width]!r} of table {table_schema.name} differs from what the transaction saw"
+                raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])))
+            old.append(image)
+        return old
+
+    # Statements
+
+    def _statement(self, step: Statement) -> None:
+        self.cursor.execute(_AS_WHEN_IT_RAN)
+        set_all(self.cursor, step.settings)
+        self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
+        self.cursor.execute(step.sql.encode())
+        self.cursor.execute(_ENTER.encode())
+        # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
+        self.applier.is_entered, self.applier.path = True, None
+        self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
+        rewriting.rewrite_definitions(self.cursor)
+        self.schema.forget()
+
+    def _replay(self, step: Replay) -> None:
+        table_schema = self.schema.find(step.table)
+        set_all(self.cursor, step.settings)
+        self.applier.is_entered = None
+        proof = table_schema and run_proved(self.cursor, table_schema, step)
+        self.cursor.execute(_ENTER.encode())
+        self.applier.is_entered, self.applier.path = True, None
+        if proof != (step.count, step.checksum):
+            reason = f"a statement changes other rows of table {step.table} than it did on the primary"
+            raise Refused(ApplyStatus.CONFLICT, reason, (step.table, ()))
+
+    # Fingerprints and the change feed
+
+    def _record(self, origin: Origin, *, has_rows: bool) -> None:
+        """On the primary this must not touch the project's tables, which the next transaction may have locked."""
+        versions, index = self.versions, self.index
+        for name, difference in origin.differences.items():
+            versions.fold(name, index, int.from_bytes(difference, "big"), all_rows=False)
+        for name in origin.replayed:
+            versions.leave_unhashed(name, index)
+        for altered in self.write_set.altered:
+            name, fingerprint, unhashed = altered.table, altered.sum or EMPTY, 0
+            if altered.sum is None:
+                found = versions.table(name)
+                fingerprint, unhashed = (found.fingerprint, found.unhashed) if altered.is_unchanged else (EMPTY, index)
+            elif not has_rows and (fingerprint := adopt(self.applier.rows, altered)) != altered.sum:
+                self._unlike_origin += [name] * (name not in origin.views)
+            if name not in origin.views:
+                self._altered[name] = fingerprint
+                versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
+        versions.open().last_data = index
+        if self.write_set.is_schema:
+            versions.open().last_schema = index
+            if not has_rows or self.applier.has_rows:
+                self.cursor.execute(f"SET CONSTRAINTS ALL IMMEDIATE; {SCHEMA_CHANGES}".encode())
+
+    def finish(self) -> tuple[bytes, list[Group]]:
+        self.versions.end_entry(self.index)
+        if (origin := self.write_set.origin) is None:
+            return b"", []
+        self.applier.command_result = origin.command
+        return encode_differences(origin.differences | self._altered), _decode_groups(origin.changes)
+
+    def other_rows(self) -> Unexplained | None:
+        tables = ", ".join(self._unlike_origin)
+        reason = f"the rows of {tables} differ from those on the primary"
+        return Unexplained(tables, None, reason, is_refusal=True) if tables else None
+
+    def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
+        """The primary has accepted the transaction, so no entry explains why this host does not."""
+        tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
+        table, key = row or (tables, None)
+        return Unexplained(table, key, reason) if self.is_certified else None

@@ -1,0 +1,1 @@
+"""Table schemas, schema changes, and the objects that raftlog keeps in the database (setup.py)."""

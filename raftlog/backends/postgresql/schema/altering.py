@@ -1,0 +1,161 @@
+"""Finds the tables that a transaction's schema statements have altered, so that its entry can describe them.
+
+They are found by asking the server, because functions can alter tables too. Other transactions may change the schema at
+the same time, so a table counts only if this one has locked it or written to it. Its rows are read only if they may
+differ between hosts, or if there are few (rule: the origin's rows).
+
+Runs in the connection's thread, which owns all fields.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple
+
+from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.schema.rows import TableRows
+from raftlog.backends.postgresql.schema.setup import CANONICAL
+from raftlog.backends.postgresql.schema.table_schema import WITH_ROWS
+from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sql.replayable import computes
+from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.tokens import Words, postgresql_tokens
+from raftlog.state_machine.transactions.altered import KeptTable
+from raftlog.state_machine.transactions.fingerprint import EMPTY
+from raftlog.state_machine.transactions.write_set import Altered
+
+# It locks no table, so it does not wait for another migration.
+_STATES: Final = f"""
+SELECT c.oid::bigint, n.nspname, c.relname, c.relnatts, c.relfilenode, pg_stat_get_xact_tuples_inserted(c.oid)
+        + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid),
+    columns.*, c.oid = ANY(ARRAY(SELECT relation FROM pg_lock_status() WHERE pid = pg_backend_pid()
+                                 AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')))
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
+    SELECT string_agg(concat_ws(' ', a.attnum, a.atttypid, a.attgenerated), ';' ORDER BY a.attnum),
+        coalesce(array_agg(e.oid || e.enumlabel) FILTER (WHERE e.oid IS NOT NULL), '{{}}'),
+        coalesce(bool_or(b.typtype = 'c' OR b.typname LIKE 'reg%'), false)
+    FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+    JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
+                                   ELSE t.oid END
+    LEFT JOIN pg_enum e ON e.enumtypid = b.oid
+    WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped) AS columns
+WHERE {WITH_ROWS}"""
+_NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
+_ADDED: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
+_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
+    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
+)
+_RENAMES: Final = ("RENAME", "SCHEMA", "ATTRIBUTE", "DROP", "DO", "CALL", "SELECT")
+_SNAPSHOT_REFUSAL: Final = (
+    "this transaction computes values in table {} while it changes the schema, and its snapshot may not show all rows "
+    "of that table. Run it at READ COMMITTED"
+)
+
+
+class _State(NamedTuple):
+    """A row of _STATES."""
+
+    schema: str
+    table: str
+    width: int  # including dropped columns
+    file: int
+    written: int  # rows, by this transaction
+    columns: str
+    labels: list[str]  # of its enums
+    names_objects: bool  # the text of its rows depends on composite types, or on the names of database objects
+    is_locked: bool
+
+
+class Altering:
+    """The altered tables of one transaction, by their OIDs."""
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._cursor, self._schema = session, session.cursor, session.schema
+        self._old_names: dict[int, str] = {}  # "" for a new table
+        self._changed: set[int] = set()  # those whose row images a statement may have changed
+        # Those of them with values that may differ between hosts, and how many leading columns have none.
+        self._computed: dict[int, int] = {}
+
+    @property
+    def has_computed(self) -> bool:
+        return bool(self._computed)
+
+    @contextmanager
+    def statement(self, sql: str) -> Iterator[None]:
+        """Wrap a schema statement."""
+        before, words = self._states(), Words(postgresql_tokens(sql))
+        yield
+        after, filled, reshaped = self._states(), set(), set()
+        for oid, old in before.items():
+            if (new := after.get(oid)) is None:
+                self._old_names.setdefault(oid, self._name(old))
+                continue
+            has_other_text = not set(old.labels) <= set(new.labels) or (new.names_objects and words.has(_RENAMES))
+            if not new.is_locked and (has_other_text or new.written != old.written or new.schema != old.schema):
+                self._lock(new)  # open transactions would commit rows that no longer fit
+            elif not new.is_locked:
+                continue
+            self._old_names.setdefault(oid, self._name(old))
+            if (new.file, new.written) != (old.file, old.written):
+                filled.add(oid)
+            elif has_other_text or new.columns != old.columns:
+                reshaped.add(oid)
+        for oid in after.keys() - before.keys():
+            if after[oid].is_locked:
+                self._old_names[oid] = ""
+                filled.add(oid)
+        self._note_rows(words, before, filled, reshaped)
+
+    def _note_rows(self, words: Words, before: dict[int, _State], filled: set[int], reshaped: set[int]) -> None:
+        """A statement has written rows into the tables `filled`, and changed the columns of those in `reshaped`."""
+        self._changed |= filled | reshaped
+        suspects = filled if self._computed else set()  # their rows may stem from values that were computed earlier
+        if (filled or reshaped) and self._computes(words):
+            suspects = filled | reshaped
+        only_adds = words[0] == "ALTER" and not words.has(("USING", "TYPE", "EXPRESSION"))
+        for (oid,) in query(self._cursor, _NOT_EMPTY, list(suspects)) if suspects else ():
+            width = before[oid].width if only_adds and oid in before else 0
+            self._computed[oid] = min(width, self._computed.get(oid, width))
+
+    def describe(self, *, has_snapshot: bool) -> tuple[list[Altered], list[str]]:
+        """Return WriteSet.altered and Origin.views. Call this last, because it changes the transaction's settings."""
+        self._session.run(_CANONICAL)
+        self._schema.forget()
+        states, rows = self._states(), TableRows(self._cursor, self._schema)
+        existing = {self._name(state) for state in states.values()}
+        altered = [Altered(name, EMPTY) for name in sorted({*self._old_names.values()} - existing - {""})]
+        views = []
+        for oid, old_name in sorted(self._old_names.items()):
+            if oid not in states or not states[oid].is_locked:  # a rollback to a savepoint has undone the change
+                continue
+            table = self._schema.table(name := self._name(states[oid]))
+            views += [name] * table.is_view
+            if oid in self._computed:
+                if has_snapshot and old_name and not table.is_view:
+                    raise NotReplicable(_SNAPSHOT_REFUSAL.format(name))
+                added = [table.positions.get(each) for (each,) in query(self._cursor, _ADDED, oid, self._computed[oid])]
+                columns = [at for at in added if at is not None] if self._computed[oid] else None
+                altered.append(KeptTable(rows, name).computed(columns))
+            elif name == old_name and oid not in self._changed:
+                altered.append(Altered(name, None, is_unchanged=True))
+            elif rows.is_small(table) and not (has_snapshot and old_name):
+                altered.append(KeptTable(rows, name).altered(None))
+            else:
+                altered.append(Altered(name, None))
+        return altered, views
+
+    def _states(self) -> dict[int, _State]:
+        return {oid: _State(*state) for oid, *state in query(self._cursor, _STATES)}
+
+    def _name(self, state: _State) -> str:
+        return self._schema.name(state.schema, state.table)
+
+    def _lock(self, state: _State) -> None:
+        if not query(self._cursor, "SELECT FROM pg_matviews WHERE (schemaname, matviewname) = (%s, %s)", *state[:2]):
+            self._session.run(f"LOCK ONLY {self._schema.sql_name(self._name(state))} IN SHARE ROW EXCLUSIVE MODE")
+
+    def _computes(self, words: Words) -> bool:
+        """An event trigger may do anything."""
+        has_triggers = query(self._cursor, "SELECT 1 FROM pg_event_trigger WHERE evtenabled <> 'D'")
+        return (words[0], words[1]) != ("ALTER", "TABLE") or bool(has_triggers) or computes(self._cursor, words)

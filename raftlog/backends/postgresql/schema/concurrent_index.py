@@ -1,0 +1,152 @@
+"""CREATE INDEX CONCURRENTLY: every node builds the index ahead of the log (rule: concurrent indexes).
+
+The nodes build it under a temporary name (node/index_builder.py). A schema entry then renames it, which takes no time
+and no lock on the table. A host that has no such index builds one when it applies that entry.
+
+DROP INDEX CONCURRENTLY is the reverse: an entry gives the index a temporary name, and then the primary drops it. The
+other nodes drop theirs in the background, as the primary's node does if the application dies first.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import warnings
+from typing import Any, Final
+
+import msgspec
+import psycopg
+from psycopg.sql import SQL, Literal
+
+from raftlog.backends.postgresql.locks.unblocker import Unblocker, parameters_of
+from raftlog.backends.postgresql.sql.statements import replayable
+from raftlog.cluster.ask import ask
+from raftlog.conf import load_settings
+from raftlog.exceptions import RaftlogError
+from raftlog.log_fields import log_fields
+from raftlog.runtime import clock
+from raftlog.state_machine.computed import UNFINISHED_INDEX
+from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
+
+logger = logging.getLogger("raftlog.apply")
+
+REQUEST: Final = "build_index"
+BUILDING: Final = "building"  # a node's answer. Otherwise it is "" or the reason why the node has no index
+ASK_TIMEOUT: Final = 30.0  # seconds for this host's node to ask all others
+FIRST_PAUSE, LAST_PAUSE = 0.05, 1.0  # seconds between requests
+_UNFINISHED: Final = f"""
+SELECT oid::regclass::text FROM pg_class WHERE relkind = 'i' AND starts_with(relname, '{UNFINISHED_INDEX}')"""
+_EXISTS: Final = """
+SELECT FROM pg_class WHERE relname = %s
+    AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = %s::regclass)"""
+_TO_DROP: Final = """
+SELECT relnamespace::regnamespace::text, indisunique OR indisexclusion OR relkind <> 'i'
+FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE c.oid = to_regclass(%s)"""
+# The node may drop the index at any time, but not once it has been renamed.
+_ADOPT: Final = SQL("""DECLARE built oid; old text;
+BEGIN
+    SELECT c.oid, c.oid::regclass::text INTO built, old FROM pg_class c JOIN pg_index i ON i.indexrelid = c.oid
+    WHERE c.relname = {temporary} AND i.indisvalid;
+    IF FOUND THEN EXECUTE 'ALTER INDEX IF EXISTS ' || old || ' RENAME TO ' || {name}; END IF;
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = built) THEN EXECUTE {create}; END IF;
+END""")
+
+
+class Build(msgspec.Struct, frozen=True):
+    """Asks a node to run `sql`, which creates the index `temporary`, once it has applied the entry `after`."""
+
+    temporary: str
+    sql: str
+    settings: dict[str, str]
+    after: int
+
+
+class ConcurrentIndex:
+    """A statement with CONCURRENTLY. If `obstacle` is set, it says why the statement has to lock its table."""
+
+    def __init__(self, sql: str) -> None:
+        self._sql = sql
+        self._temporary = UNFINISHED_INDEX + os.urandom(8).hex()
+        words = Words(postgresql_tokens(sql))
+        self._name = words.tokens[6 if words[3] == "IF" and words[4] == "NOT" else min(3, len(words) - 1)]
+        start = words.find(("ON",)) + 1
+        start += words[start] == "ONLY"
+        end = min(start + 2 * (words[start + 1] == "."), len(words) - 1)
+        self._table = sql[words.tokens[min(start, end)].start : words.tokens[end].stop]
+        self.obstacle = self.removal = ""
+        if words[0] != "CREATE":
+            self.obstacle = "only an index can be built ahead of the log"
+        elif words[1] == "UNIQUE":
+            self.obstacle = "all hosts must begin to enforce a unique index at the same log entry"
+        elif words[3] == "ON":
+            self.obstacle = "the index has no name. Give it one"
+
+    def exists(self, cursor: psycopg.Cursor[Any]) -> bool:
+        """Return whether the name is taken, so that the statement will fail or do nothing."""
+        name = self._name.text.lower() if self._name.kind == TokenKind.WORD else self._name.text
+        return bool(cursor.execute(_EXISTS, (name, self._table)).rowcount)
+
+    def renaming(self, cursor: psycopg.Cursor[Any]) -> str:
+        """For a DROP, return the statement that renames the index, or "" if it needs a lock on its table."""
+        words = Words(postgresql_tokens(self._sql))
+        name = self._sql[words.tokens[min(5 if words[3] == "IF" else 3, len(words) - 1)].start :].rstrip("; \n")
+        is_plain = words[1] == "INDEX" and not words.has(("CASCADE", "RESTRICT", ","))
+        found = cursor.execute(_TO_DROP, (name,)).fetchall() if is_plain else []
+        if not found or found[0][1]:
+            self.obstacle = "it is not a plain DROP of an index that enforces nothing" if found or not is_plain else ""
+            return ""
+        self.removal = f"DROP INDEX CONCURRENTLY IF EXISTS {found[0][0]}.{self._temporary}"
+        return f"ALTER INDEX {name} RENAME TO {self._temporary}"
+
+    def build(self, settings: dict[str, str], after: int) -> dict[str, str]:
+        """Have all nodes build the index. Returns those that have not, with the reasons. May set `obstacle`."""
+        sql = self._sql[: self._name.start] + self._temporary + self._sql[self._name.stop :]
+        arguments = {"build": Build(self._temporary, sql, settings, after), "everywhere": True}
+        node, pause = load_settings(), FIRST_PAUSE
+        try:
+            while BUILDING in (answers := ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)).values():
+                clock.sleep(pause)
+                pause = min(1.5 * pause, LAST_PAUSE)
+        except (RaftlogError, OSError) as error:
+            answers = {node.node_id: str(error)}
+        if failure := answers.get(node.node_id):
+            self.obstacle = f"this host's node could not build the index ({failure})"
+        return {node_id: failure for node_id, failure in answers.items() if failure}
+
+    def adoption(self, connection: psycopg.Connection[Any]) -> str:
+        """Return the statement that gives the index its name."""
+        name = self._sql[self._name.start : self._name.stop]
+        code = _ADOPT.format(temporary=self._temporary, name=name, create=replayable(self._sql))
+        return f"DO {Literal(code.as_string(connection)).as_string(connection)}"
+
+    def warn(self, where: str, reason: str) -> None:
+        warnings.warn(f"CONCURRENTLY is ignored{where}, because {reason}: {self._sql}", RuntimeWarning, stacklevel=2)
+
+
+def drop_unfinished(connection: psycopg.Connection[Any]) -> None:
+    """Drop the indexes that no entry has adopted. Call this outside a transaction."""
+    for (name,) in connection.execute(_UNFINISHED.encode()).fetchall():
+        connection.execute(f"DROP INDEX IF EXISTS {name}".encode())
+
+
+def rule_out_unfinished(applying: psycopg.Connection[Any], error: psycopg.Error) -> None:
+    """Called if a statement fails on the connection that applies the log.
+
+    An index can reject a row, for example if a value is too long for it, and other hosts may not have that index yet.
+    If there is one, this drops it, closes the connection and raises an error, so that the entry is applied again.
+    """
+    if applying.closed or isinstance(error, (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation)):
+        return
+    with psycopg.Connection.connect(**parameters_of(applying), autocommit=True) as connection:
+        if not connection.execute(_UNFINISHED.encode()).rowcount:
+            return
+        applying.close()
+        logger.warning(
+            "dropping an index that is being built concurrently, in case it caused this error: %s. The migration "
+            "will build it again, and hold back this host's writes meanwhile",
+            error,
+            extra=log_fields("apply_held_up", about="unfinished index", reason=str(error)),
+        )
+        with Unblocker(connection).watching():
+            drop_unfinished(connection)
+    raise psycopg.OperationalError("an unfinished index was dropped, so the entry is applied again")

@@ -1,0 +1,1 @@
+"""Understands SQL: what a statement is, and whether every host can repeat it. Start with statements.py."""

@@ -1,0 +1,128 @@
+"""Asks PostgreSQL whether every host would get the same rows from a statement (rule: large statements).
+
+EXPLAIN lists the tables and functions of a statement, including those of its defaults. The catalog knows the rest.
+These functions run in the connection's thread, inside its transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import psycopg
+
+from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
+from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.schema.table_schema import REPLICATED, Schema
+from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
+from raftlog.state_machine.transactions.write_set import Replay
+
+_CLOCKS: Final = ("NOW", "STATEMENT_TIMESTAMP", "TRANSACTION_TIMESTAMP")
+# Words and strings whose value depends on the moment, the session or the host.
+_VARYING_WORDS: Final = frozenset(
+    {"LOCALTIME", "LOCALTIMESTAMP", "USER", "SESSION_USER", "SYSTEM_USER", "IDENTITY"}
+    | {f"CURRENT_{what}" for what in ("DATE", "TIME", "TIMESTAMP", "USER", "ROLE", "CATALOG", "SCHEMA")}
+    | {f"{size}SERIAL" for size in ("", "SMALL", "BIG")}
+    | {"SERIAL2", "SERIAL4", "SERIAL8"}
+)
+_VARYING_NAMES: Final = frozenset({"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid", "oid", "regclass", "regtype"})
+_LABELS: Final = ("Name", "Alias", "Schema", "Type")  # of what is not an expression in a plan
+_MOMENTS: Final = ("now", "today", "tomorrow", "yesterday")
+# Functions that are only stable, because they depend on settings. Those are replicated with the statement.
+_BY_SETTINGS: Final = [
+    *("concat", "concat_ws", "format", "length", "to_char", "to_jsonb", "jsonb_build_object", "jsonb_build_array"),
+    *("date", "time", "timetz", "timestamp", "timestamptz", "interval", "numeric", "varchar", "text", "bpchar"),
+    *("date_part", "date_trunc", "extract", "timezone", "to_tsvector", *map(str.lower, AGGREGATES)),
+]
+# Whether any of these names is a function that may vary, or a domain with a default.
+_COMPUTING: Final = """
+SELECT 1 FROM pg_proc WHERE proname = ANY(%s) AND (pronamespace <> 'pg_catalog'::regnamespace
+    OR (provolatile <> 'i' OR prokind <> 'f') AND proname <> ALL(%s))
+UNION ALL SELECT 1 FROM pg_type WHERE typname = ANY(%s) AND typdefaultbin IS NOT NULL"""
+# Whether the rows of each table are just those that the log has put there, and a DELETE has no effect on other tables.
+_RELATIONS: Final = f"""
+SELECT n.nspname, c.relname, {REPLICATED} AND NOT (c.relhassubclass OR c.relrowsecurity),
+    NOT EXISTS (SELECT FROM pg_constraint k WHERE k.confrelid = c.oid AND k.confdeltype NOT IN ('a', 'r'))
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+JOIN unnest(%s::text[], %s::text[]) AS given (schema, name) ON (n.nspname, c.relname) = (given.schema, given.name)"""
+
+
+def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: dict[str, str]) -> Replay | None:
+    """Return the statement as a step without its proof, or None if its rows must be replicated instead."""
+    words = Words(postgresql_tokens(sql))
+    sql = with_clock_read(sql, words, _clock_calls(words), lambda call: _literal(cursor, call))
+    words = Words(postgresql_tokens(sql))
+    if not schema.views().isdisjoint(_names(words)):
+        return None
+    [(plan,)] = cursor.execute(f"EXPLAIN (VERBOSE, FORMAT JSON) {sql}".encode(), prepare=False).fetchall()
+    nodes = list(_nodes(plan))
+    relations = [(node["Schema"], node["Relation Name"]) for node in nodes if "Relation Name" in node]
+    expressions = [Words(postgresql_tokens(text)) for node in nodes for text in _expressions(node)]
+    if len(plan) != 1 or not relations or computes(cursor, words, *expressions):
+        return None
+    found = query(cursor, _RELATIONS, *map(list, zip(*relations, strict=True)))
+    if not all(is_plain for _, _, is_plain, _ in found):
+        return None
+    target = schema.table(schema.name(*relations[0]))
+    if target.is_opaque or (words[0] == "DELETE" and (*relations[0], True, True) not in found):
+        return None
+    columns = proved_columns(words, target, schema.find)
+    if columns is None:
+        return None
+    reads = {schema.name(*relation) for relation in relations} | schema.referenced(
+        target, is_parent=words[0] == "DELETE"
+    )
+    if not all(map(schema.find, reads)):  # a foreign key refers to a partitioned table
+        return None
+    return Replay(target.name, OPERATIONS[words[0]], sql, [], settings, sorted(reads), columns)
+
+
+def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
+    """Return whether these statements or expressions may compute values that differ between hosts."""
+    calls, names = set(), set()
+    for words in texts:
+        for position, token in enumerate(words.tokens):
+            if token.kind == TokenKind.STRING and token.text.strip().lower().partition(" ")[0] in _MOMENTS:
+                return True
+            if words[position] in _VARYING_WORDS:
+                return True
+            if token.kind in (TokenKind.WORD, TokenKind.NAME) and words[position + 1] == "(":
+                calls.add(name_at(words, position))
+        names |= _names(words)
+    parameters = (list(calls), _BY_SETTINGS, list(names))
+    return bool(names & _VARYING_NAMES or query(cursor, _COMPUTING, *parameters))
+
+
+def _names(words: Words) -> set[str]:
+    return {
+        name_at(words, at) for at, token in enumerate(words.tokens) if token.kind in (TokenKind.WORD, TokenKind.NAME)
+    }
+
+
+def _clock_calls(words: Words) -> Iterator[range]:
+    for at in range(len(words)):
+        if words[at] == "CURRENT_TIMESTAMP" and words[at + 1] != "(":
+            yield range(at, at + 1)
+        elif words[at] in _CLOCKS and (words[at + 1], words[at + 2]) == ("(", ")"):
+            yield range(at, at + 3)
+
+
+def _literal(cursor: psycopg.Cursor[Any], call: str) -> str:
+    [(moment,)] = cursor.execute(f"SELECT to_json({call}) #>> '{{}}'".encode()).fetchall()  # ISO 8601 in any DateStyle
+    return f"'{moment}'::timestamptz"
+
+
+def _nodes(plan: Any) -> Iterator[dict[str, Any]]:
+    """Yield the nodes of a plan, beginning with the one that modifies the table."""
+    if isinstance(plan, dict):
+        yield plan
+    for inner in plan.values() if isinstance(plan, dict) else plan if isinstance(plan, list) else ():
+        yield from _nodes(inner)
+
+
+def _expressions(node: dict[str, Any]) -> Iterator[str]:
+    """Yield a node's texts, except for the ctid and tableoid by which any plan finds the rows that it changes."""
+    for label, value in node.items():
+        for text in value if isinstance(value, list) else [] if label.endswith(_LABELS) else [value]:
+            if isinstance(text, str) and text.rpartition(".")[2] not in ("ctid", "tableoid"):
+                yield text

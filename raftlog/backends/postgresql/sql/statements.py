@@ -1,0 +1,229 @@
+"""Everything that the engine knows about a statement from its text: its kind, its names, and any reason to reject it.
+
+Descriptions are immutable, so all threads share them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final
+
+from raftlog.backends.large_statements import may_be_large
+from raftlog.backends.postgresql.sql.rewriting import is_rewritten
+from raftlog.backends.statements import KINDS, StatementKind
+from raftlog.state_machine.tokens import TokenKind, Words, postgresql_statements, postgresql_tokens
+
+_KINDS: Final = {
+    **KINDS,
+    **dict.fromkeys(("MERGE", "TRUNCATE", "EXECUTE"), StatementKind.WRITE),
+    **dict.fromkeys(("COMMENT", "GRANT", "REVOKE", "REFRESH", "SECURITY", "REASSIGN", "IMPORT"), StatementKind.SCHEMA),
+    **dict.fromkeys(("DO", "CALL"), StatementKind.CODE),
+    "START": StatementKind.BEGIN,
+    "ABORT": StatementKind.ROLLBACK,
+    **dict.fromkeys(("SET", "RESET", "LISTEN", "UNLISTEN", "DISCARD"), StatementKind.SESSION),
+    **dict.fromkeys(("VACUUM", "ANALYZE", "ANALYSE", "REINDEX", "CLUSTER", "CHECKPOINT"), StatementKind.MAINTENANCE),
+}
+
+# Django writes these words before a parenthesis. None of them can be a project's function.
+_NO_CODE: Final = frozenset(
+    (
+        "AND",
+        "AS",
+        "AVG",
+        "CASE",
+        "CAST",
+        "COALESCE",
+        "COUNT",
+        "DISTINCT",
+        "EXISTS",
+        "FILTER",
+        "FROM",
+        "IN",
+        "MAX",
+        "MIN",
+        "NOT",
+        "ON",
+        "OR",
+        "OVER",
+        "SELECT",
+        "SUM",
+        "THEN",
+        "UPPER",
+        "VALUES",
+        "WHEN",
+        "WHERE",
+    )
+)
+_LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
+_WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
+_CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
+_PINNING: Final = ("PREPARE", "DEALLOCATE", "DECLARE", "CLOSE", "DISCARD")
+_UNLOGGED: Final = "an unlogged table would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
+TWO_PHASE_REFUSAL: Final = (
+    "a two-phase commit would be decided on this host alone; use atomic(), whose transaction all hosts commit"
+)
+_OTHER_CONNECTION: Final = (
+    "it affects the server, not the replicated database; run it on each server through a separate connection"
+)
+_OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "commands", "fragments")}
+_SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
+_LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
+
+
+@dataclass(frozen=True, slots=True)
+class StatementInfo:
+    """Describes a single SQL statement. For StatementKind.SEVERAL only `refusal` and `parts` are meaningful."""
+
+    kind: StatementKind
+    # The main keyword in uppercase. For WITH … INSERT it is INSERT.
+    word: str = ""
+    # The reason for rejecting it, or "" if it is allowed.
+    refusal: str = ""
+    modes: str = ""  # what follows the keywords of a BEGIN
+    needs_primary: bool = False  # its own text locks, writes, notifies or reads the clock
+    may_pin: bool = False  # it may leave something in its session, or remove it
+    prevents_prepare: bool = False  # PostgreSQL cannot prepare a transaction after it
+    may_be_large: bool = False  # see large_statements.may_be_large()
+    # The table of an INSERT, and the columns for which it has values.
+    inserts_into: tuple[str, frozenset[str]] | None = None
+    names_in_values: bool = False  # it calls set_config(), perhaps with a name from its parameters
+    sets_context: bool = False  # it may change a setting
+    is_local: bool = False  # that setting ends with the transaction
+    names_temporary: bool = False  # it may create a temporary object
+    is_rewritten: bool = False  # see rewriting.py
+    is_concurrent: bool = False  # a schema statement with CONCURRENTLY
+    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in quotes
+    # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
+    words: frozenset[str] = frozenset()
+    # Names before a parenthesis, which may be functions, excluding the most common ones.
+    calls: frozenset[str] = frozenset()
+    # The statements of a text of StatementKind.SEVERAL.
+    parts: tuple[str, ...] = ()
+
+
+@lru_cache(maxsize=4096)
+def describe(sql: str) -> StatementInfo:
+    tokens = postgresql_tokens(sql)
+    parts = postgresql_statements(sql, tokens)
+    if len(parts) > 1:
+        return _several(parts)
+    words = Words(tokens)
+    word = words[words.main_keyword()]
+    refusal = _refusal(word, words)
+    names = {
+        position: token.text.lower() if token.kind == TokenKind.WORD else token.text
+        for position, token in enumerate(tokens)
+        if token.kind in (TokenKind.WORD, TokenKind.NAME)
+    }
+    kind = _kind(word, words)
+    is_notifying = kind is not StatementKind.SCHEMA and is_rewritten(words)
+    first_mode = 1 + (words[1] in ("WORK", "TRANSACTION"))
+    return StatementInfo(
+        kind=kind,
+        word=word,
+        refusal=refusal and f"{word} is refused: {refusal}",
+        modes=" ".join(words[at] for at in range(first_mode, len(words))).rstrip("; ")
+        if kind is StatementKind.BEGIN
+        else "",
+        needs_primary=is_notifying or word in _PINNING or words.has(("FOR",), _LOCKS) or words.has(_WRITES + _CLOCKS),
+        may_pin=word in _PINNING or any("advisory" in name and "xact" not in name for name in names.values()),
+        prevents_prepare=words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
+        may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
+        inserts_into=words.insert_target() if word == "INSERT" else None,
+        names_in_values=words.has(("SET_CONFIG",), ("(",)) and any(token.text.startswith("%") for token in tokens),
+        sets_context=kind is StatementKind.SESSION or words.has(("SET_CONFIG",), ("(",)),
+        is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
+        names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
+        is_rewritten=is_notifying,
+        is_concurrent=_concurrently(words) >= 0,
+        savepoint=_last_name(sql, words)
+        if kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
+        else "",
+        words=frozenset(names.values()),
+        calls=frozenset(
+            names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
+        ),
+    )
+
+
+def _several(parts: tuple[str, ...]) -> StatementInfo:
+    found = [describe(part) for part in parts]
+    if (
+        found[0].kind is StatementKind.BEGIN and found[-1].kind is StatementKind.COMMIT
+    ):  # the text is one transaction anyway
+        parts, found = parts[1:-1], found[1:-1]
+    refusal = next((info.refusal for info in found if info.refusal), "")
+    if any(info.kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK) for info in found):
+        refusal = "BEGIN, COMMIT and ROLLBACK among several statements are refused: use atomic()"
+    return StatementInfo(StatementKind.SEVERAL, refusal=refusal, parts=parts)
+
+
+def _kind(word: str, words: Words) -> StatementKind:
+    if word == "COPY":
+        direction = next((words[position] for position in words.at_top() if words[position] in ("FROM", "TO")), "")
+        return StatementKind.WRITE if direction == "FROM" else StatementKind.READ
+    if word == "SELECT" and any(words[position] == "INTO" for position in words.at_top()):
+        return StatementKind.SCHEMA
+    if word == "ROLLBACK" and words.has(("TO",)):
+        return StatementKind.ROLLBACK_TO
+    return _KINDS.get(word, StatementKind.READ)
+
+
+def _refusal(word: str, words: Words) -> str:
+    """Return the reason for rejecting a statement, or "" if it is allowed."""
+    changes_schema = word in ("CREATE", "ALTER", "DROP")
+    is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
+    reasons = (
+        (changes_schema and words.has(("CREATE", "SET"), ("UNLOGGED",)), _UNLOGGED),
+        (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
+        (is_prepared, TWO_PHASE_REFUSAL),
+        (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
+        (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
+        (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),
+    )
+    return next((reason for is_met, reason in reasons if is_met), "")
+
+
+def _writes_to_own(word: str, words: Words) -> bool:
+    """Whether a statement may write to raftlog's own tables, or name another object of its schema."""
+    names = {words.text(position) for position, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
+    if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names & _OWN_TABLES:
+        return True
+    in_own_schema = any(
+        words.text(position) == "raftlog" and words[position + 1] == "." for position in range(len(words))
+    )
+    return word != "SELECT" and in_own_schema
+
+
+def _set_configs(words: Words) -> list[int]:
+    return [
+        position for position in range(len(words)) if words[position] == "SET_CONFIG" and words[position + 1] == "("
+    ]
+
+
+def _switches_triggers_off(words: Words) -> bool:
+    if words.has(("SET", "RESET", "SESSION", "LOCAL"), ("SESSION_REPLICATION_ROLE",)):
+        return True
+    if any(words.text(call + 2).startswith(("session_replication_role", "raftlog.")) for call in _set_configs(words)):
+        return True
+    position = words.find(("ENABLE", "DISABLE"), ("TRIGGER",))
+    return position >= 0 and (words[position + 2] in ("ALL", "USER") or words.text(position + 2).startswith("raftlog_"))
+
+
+def _last_name(sql: str, words: Words) -> str:
+    last = next(token for token in reversed(words.tokens) if token.text != ";")
+    return f'"{last.text.lower()}"' if last.kind == TokenKind.WORD else sql[last.start : last.stop]
+
+
+def _concurrently(words: Words) -> int:
+    return words.find(("CONCURRENTLY",)) if words[0] in ("CREATE", "DROP", "ALTER", "REFRESH") else -1
+
+
+def replayable(sql: str) -> str:
+    """Return a schema statement as it runs in an entry, which is one transaction and so cannot be concurrent."""
+    words = Words(postgresql_tokens(sql))
+    if (position := _concurrently(words)) < 0:
+        return sql
+    token = words.tokens[position]
+    return sql[: token.start].rstrip() + sql[token.stop :]

@@ -1,0 +1,97 @@
+"""Auto-increment keys for transactions that run optimistically (rule: keys in order).
+
+A transaction that holds the cluster's write lock lets SQLite assign its keys. Concurrent ones would all get the same
+key that way, so the ORM allocates theirs from the leader's sequence instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.backends.sqlite3.apply.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.entry import counter_of, first_free_key
+from raftlog.backends.sqlite3.capture.triggers import table_schema_of
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.coordinator.messages import KeyRequest
+from raftlog.state_machine.transactions.certify import check_keys_in_order
+from raftlog.state_machine.transactions.step_builder import StepBuilder
+from raftlog.state_machine.transactions.write_set import Inserts, KeyOrigin
+
+_LAST_KEY: Final = 2**63 - 1
+
+
+@dataclass
+class _Allocated:
+    """The keys for one table. `term` is 0 if they come from several leaders."""
+
+    base: int
+    term: int
+    keys: set[int] = field(default_factory=set)
+
+
+class TransactionKeys:
+    """The keys that one transaction has allocated. Callers are inside the transaction's internal()."""
+
+    def __init__(self, applier: TransactionApplier) -> None:
+        self._applier = applier
+        self.tables: dict[str, _Allocated] = {}
+
+    def request(self, table: str, count: int) -> tuple[KeyRequest, int] | None:
+        """Return the request for keys and the index that it is based on, or None if the table has no counter."""
+        applier = self._applier
+        # Read the index first, so that any change of the counter that is missed here has a higher one.
+        base = applier.applied_index
+        applier.schema.refresh()
+        table_schema = table_schema_of(applier.schema, table)
+        if table_schema is None or not table_schema.autoincrement:
+            return None
+        counter = first_free_key(applier.cursor, table_schema) - 1
+        if counter + count > _LAST_KEY // 2:  # near the end, SQLite's own error applies
+            return None
+        return KeyRequest(
+            table_schema.name, count, counter, applier.versions.table(table_schema.name).schema_changed
+        ), base
+
+    def allocate(self, log: TransactionLog, key_request: KeyRequest, base: int) -> list[int]:
+        """Wait for the leader. This does not use SQLite. Raises TransactionNotProposed."""
+        first, term = log.allocate_keys(key_request)
+        allocated = self.tables.setdefault(key_request.table, _Allocated(base, term))
+        allocated.term = term if term == allocated.term else 0
+        allocated.keys.update(range(first, first + key_request.count))
+        return list(range(first, first + key_request.count))
+
+    def check(self) -> None:
+        """Raise Refused if the keys are no longer valid, before INSERT OR IGNORE can mistake one for a duplicate."""
+        applier = self._applier
+        for table, allocated in self.tables.items():
+            if allocated.base != applier.applied_index:
+                origin = KeyOrigin(table, min(allocated.keys), allocated.base, allocated.term)
+                check_keys_in_order(applier.versions, origin, lambda name: counter_of(applier.cursor, name))
+
+    def origins(self, builder: StepBuilder) -> tuple[list[KeyOrigin], set[str]]:
+        """Return the origins of the allocated keys in the steps, and the tables in which other keys were inserted."""
+        counted: set[str] = set()
+        lowest: dict[str, int] = {}  # of the allocated keys in use
+        for step in builder.all_steps():
+            if type(step) is Inserts and (name := builder.tables[step.table][0]):
+                table_schema = table_schema_of(self._applier.schema, name)
+                if table_schema is not None and table_schema.autoincrement:
+                    position = table_schema.positions[table_schema.autoincrement]
+                    keys = {row[position] for row in step.rows}
+                    used = keys & self.tables[name].keys if name in self.tables else set()
+                    if used:
+                        lowest[name] = min(lowest.get(name, _LAST_KEY), *used)
+                    if used != keys:
+                        counted.add(name)
+        origins = [
+            KeyOrigin(name, lowest[name], allocated.base, 0 if name in counted else allocated.term)
+            for name, allocated in self.tables.items()
+            if name in lowest
+        ]
+        return origins, counted
+
+    def counted(self, keys: Iterable[tuple[str, int]]) -> set[str]:
+        """Return the tables of the keys that were not allocated. Such a key depends on the whole table, like a read."""
+        return {name for name, key in keys if name not in self.tables or key not in self.tables[name].keys}

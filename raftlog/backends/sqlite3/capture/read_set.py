@@ -1,0 +1,170 @@
+"""The read set of one transaction. Statements are recorded as they run, but analysed only if the transaction writes.
+
+Rule: certification.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
+from typing import Any, Final
+
+from raftlog.backends.sqlite3.capture.triggers import changed_rows, table_schema_of
+from raftlog.backends.sqlite3.rolled_back import Reads
+from raftlog.backends.sqlite3.sql.lookups import MAX_FOLLOWED, Found, KeyFinder
+from raftlog.backends.sqlite3.sql.statements import EVERYTHING, StatementInfo
+from raftlog.backends.statements import StatementKind
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
+from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
+from raftlog.state_machine.transactions.write_set import Captured
+
+# Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
+_KEPT: Final = 512
+
+
+class _KeyFinder(KeyFinder):
+    placeholder = "?"
+
+    def __init__(self, schema: Schema, cursor: sqlite3.Cursor) -> None:
+        self._schema = schema
+        self._cursor = cursor
+
+    def table(self, name: str) -> SQLiteTable | None:
+        return table_schema_of(self._schema, name) if is_replicated(name) else None
+
+    def is_exact(self, value: Any, kind: type) -> bool:
+        return type(value) is kind
+
+    def stored(self, value: Any) -> Any:
+        return value
+
+    def select(self, table_schema: SQLiteTable, column: str, where: str, parameters: list[Any]) -> list[Any]:
+        # The plus sign hides the declared type from the converters of the sqlite3 module.
+        sql = f"SELECT +{quoted(column)} FROM main.{quoted(table_schema.name)} WHERE {where} LIMIT {MAX_FOLLOWED + 1}"
+        return [value for (value,) in self._cursor.execute(sql, parameters)]
+
+
+class ReadSet:
+    """Tables and rows that the statements of one transaction have read. Callers hold the connection's lock."""
+
+    def __init__(self, schema: Schema, cursor: sqlite3.Cursor, internal: AbstractContextManager[None]) -> None:
+        self._schema = schema
+        self._finder = _KeyFinder(schema, cursor)
+        self._internal = internal
+        self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
+        # Executions not yet analysed: (statement, parameters, whether it is a target, whether it locks).
+        self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
+        # Whether a select_for_update() query is running. Its reads count even under snapshot isolation.
+        self.locks = False
+        self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
+        # The reads of writing statements and select_for_update(), which are all that snapshot isolation certifies.
+        self._targets = Reads()
+        self._deferred: dict[str, list[tuple[StatementInfo, Any]]] = {}  # by table; see defer()
+
+    def __bool__(self) -> bool:
+        return bool(self._runs or self._reads.tables or self._reads.rows)
+
+    def defer(self, table: str, info: StatementInfo, parameters: Any) -> None:
+        """Record an addition that changes an indexed column. It counts as a read once its table is read.
+
+        A later query could find the row by its new value, which a concurrent change of the row has not versioned.
+        """
+        self._deferred.setdefault(table, []).append((info, parameters))
+
+    def add(self, info: StatementInfo, parameters: Any) -> None:
+        for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
+            self._runs += [(*run, True, False) for run in self._deferred.pop(table)]
+        parameters = tuple(parameters) if type(parameters) is list else parameters  # the caller may reuse it
+        self._runs.append((info, parameters, self.locks or info.kind is StatementKind.WRITE, self.locks))
+        self._has_joins |= info.joins
+        if len(self._runs) >= _KEPT:
+            with self._internal:
+                self._schema.refresh()  # before the first write, it may be older than the snapshot
+            self._analyse(follows_joins=True)
+
+    def before_change(self, read_ahead: Callable[[], None]) -> None:
+        """Call this before a statement changes rows. Joins can only be followed until then."""
+        if self._has_joins:
+            read_ahead()  # an unfinished query could join the new rows too
+            self._analyse(follows_joins=True)
+            self._has_joins = False
+
+    def resolve(self, *, targets_only: bool = False) -> Reads:
+        """Return everything read so far or, with `targets_only`, what counts under snapshot isolation."""
+        self._analyse(follows_joins=True)
+        return self._targets if targets_only else self._reads
+
+    def read_by(self, info: StatementInfo, parameters: Any, *, follows_joins: bool = False) -> Found | None:
+        """Return what a statement reads by its own text, or None if it cannot be analysed. It need not have run.
+
+        This leaves out what its triggers and foreign key actions read.
+        """
+        with self._internal:
+            return self._finder.find(info.sql, parameters, follows_joins=follows_joins and info.joins)
+
+    def _analyse(self, *, follows_joins: bool) -> None:
+        with self._internal:
+            for info, parameters, is_target, is_lock in self._runs:
+                found = self._all_read_by(info, parameters, follows_joins)
+                for reads in (self._reads, self._targets) if is_target else (self._reads,):
+                    reads.tables |= found.tables
+                    reads.rows |= found.rows
+                if is_lock:
+                    self._targets.lock(self._replicated(found.tables) | found.by_value, found.rows)
+            self._runs = []
+            for reads in (self._reads, self._targets):
+                reads.bound_memory()
+                reads.tables = self._replicated(reads.tables)
+
+    def _all_read_by(self, info: StatementInfo, parameters: Any, follows_joins: bool) -> Found:
+        implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
+        found = None
+        if info.prepared and not info.adds_rows_only:
+            found = self.read_by(info, parameters, follows_joins=follows_joins)
+        if found is None:
+            return Found(info.tables_read() | implied, {}, set())
+        # A writing statement's other reads are for foreign keys, which every host checks.
+        others = (info.writes if info.kind is StatementKind.WRITE else info.reads) - found.named
+        found.tables.update(others, implied, info.trigger_reads)
+        return found
+
+    def _depends_on_all_rows(self, info: StatementInfo, parameters: Any, name: str) -> bool:
+        """Return whether writing to this table counts as reading it, although SQLite reports no read."""
+        table_schema = table_schema_of(self._schema, name)
+        if table_schema is None:
+            return False
+        if table_schema.resolves:  # apply would silently drop a row if another entry took its unique value
+            return True
+        key = table_schema.rowid_key  # SQLite takes the highest key plus one (rule: keys in order)
+        return bool(key) and info.adds_rows_only and info.may_omit(key, parameters)
+
+    def _replicated(self, tables: set[str]) -> set[str]:
+        if EVERYTHING in tables:
+            return {*self._schema.table_names(), *self._schema.virtual_tables.modules}
+        return set(filter(is_replicated, self._schema.virtual_tables.read_with(tables)))
+
+    def failed(self, info: StatementInfo) -> None:
+        """Record that a statement conflicted with an existing row, which amounts to reading that row."""
+        self.add_tables(info.reads | info.writes)
+
+    def add_tables(self, tables: set[str]) -> None:
+        for reads in (self._reads, self._targets):
+            reads.tables |= tables
+
+    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]) -> None:
+        """Record the reads implied by changes that are being rolled back to a savepoint.
+
+        The transaction has learned that a key or unique value was free, and that foreign keys allowed the changes.
+        """
+        self._analyse(follows_joins=False)
+        tables = self._reads.tables
+        for table_schema, old, new in changed_rows(changes, table_schemas):
+            if old is None and new is not None and table_schema.unique.issubset(table_schema.key):
+                self._reads.rows[table_schema.name, table_schema.key_of(new)] = table_schema
+            elif new is not None:
+                tables.add(table_schema.name)
+            if new is not None:
+                tables.update(key.parent for key in table_schema.foreign_keys)
+            if old is not None:
+                tables.update(key.table for key in self._schema.referring_to(table_schema.name))

@@ -1,0 +1,243 @@
+"""Runs the statements that write, inside the local transaction, and records their effects for the entry.
+
+The row changes of INSERT, UPDATE and DELETE are captured. Schema statements and large statements are recorded as SQL,
+which every host runs.
+
+Rules: order of changes, schema entries, large statements, additions.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from typing import Any, NoReturn
+
+from django.db.utils import OperationalError
+from msgspec.structs import replace
+
+from raftlog.backends import large_statements
+from raftlog.backends.sqlite3.capture.proof import run_proved
+from raftlog.backends.sqlite3.capture.triggers import ManyRows
+from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
+from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.sql import additions
+from raftlog.backends.sqlite3.sql.replayable import as_replay
+from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
+from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.transaction import State
+from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
+from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable
+from raftlog.state_machine.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
+
+
+class Writer:
+    """Runs writing statements for the StatementInterceptor, which holds the connection's lock."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._transaction = transaction
+        self._undone_to = 0  # how many captured changes remain if the running statement fails
+
+    def write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        """Run the statement once for each set of parameters in `runs`. `is_many` is true for executemany()."""
+        transaction = self._transaction
+        transaction.raise_if_dead()
+        is_alone = transaction.in_autocommit
+        # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
+        may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
+        addition = additions.parse(info.sql, runs[0]) if may_add else None
+
+        def run() -> None:
+            start = len(transaction.capture.sink.changes)
+            is_limited = info.may_be_large and not (is_many or info.sets_sequence)
+            self.capture(cursor, runs, info, is_many=is_many, is_limited=is_limited)
+            if not (addition and self._as_addition(addition, runs[0], info, start)):
+                for parameters in runs:
+                    transaction.read_set.add(info, parameters)
+
+        if is_alone:
+            with transaction.row_locks.alone(info, runs):
+                transaction.alone(run, runs[0] if runs else ())
+            return
+        if transaction.state is not State.WRITING:
+            transaction.start_writing()
+        run()
+
+    def _as_addition(self, parsed: additions.Parsed, parameters: Any, info: StatementInfo, start: int) -> bool:
+        """Record the statement that has just run as an addition, if possible. Under the lock that gains nothing."""
+        transaction = self._transaction
+        with transaction.internal():
+            if transaction.cluster.is_requested or not transaction.additions.replace_rows(parsed, parameters, start):
+                return False
+            if transaction.additions.columns(parsed.table).indexed & {*parsed.added, *parsed.assigned}:
+                transaction.read_set.defer(parsed.table, info, parameters)
+        return True
+
+    def capture(
+        self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool, is_limited: bool
+    ) -> None:
+        """Run a writing statement, and discard any captured changes that SQLite undoes.
+
+        The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
+        installed and the statement is retried. If it `is_limited` and changes many rows, it is recorded as SQL instead.
+        """
+        transaction, sql = self._transaction, info.sql
+        authorizer = transaction.authorizer
+        transaction.read_set.before_change(transaction.read_ahead)
+        if info.replaces:
+            with transaction.internal():
+                transaction.capture.see_replaced()
+        sink = transaction.capture.sink
+        self._undone_to = len(sink.changes)
+        while True:
+            sink.rows_left = large_statements.LARGE_ROWS if is_limited else -1
+            authorizer.preparing, authorizer.may_write = info, True
+            authorizer.captured, authorizer.virtual_tables = (
+                transaction.capture.installed,
+                transaction.capture.schema.virtual_tables,
+            )
+            authorizer.refusal = ""
+            authorizer.missing = set()
+            try:
+                self._run_write(cursor, sql, self._one_by_one(info, sql, runs), info, is_many)
+                break
+            except sqlite3.Error as error:
+                sink.cut(self._undone_to)
+                if not authorizer.missing and not isinstance(sink.error, ManyRows):
+                    self.fail(error, info)
+            finally:
+                authorizer.may_write, sink.rows_left = False, -1
+            if isinstance(sink.error, ManyRows):
+                sink.error, is_limited = None, False
+                if self._replay_large(cursor, sql, runs[0], info):
+                    break
+            self._install(authorizer.missing)
+        if transaction.unchecked is not None:
+            transaction.unchecked |= info.writes
+
+    def _replay_large(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> bool:
+        """Run a statement that was stopped after many rows, and record it as SQL. False: it must be captured."""
+        transaction = self._transaction
+        transaction.write_under_lock(transaction.cluster.take)
+        capture = transaction.capture
+        table = next((name for name in info.writes if name.lower() == info.target), "")
+        if transaction.altering.has_computed:  # each host has other values until the end of the entry
+            return False
+        try:
+            with transaction.internal():
+                capture.drop()
+                step = as_replay(transaction.cursor, capture.schema, sql, parameters, table)
+                if step is None:
+                    return False
+                proof = run_proved(transaction.cursor, capture.schema, step, self._keys_at_risk(step))
+                cursor.replayed(proof.rows)
+        except sqlite3.Error as error:
+            self.fail(error, info)
+        capture.sink.suspects |= proof.dangling
+        capture.sink.changes.append(replace(step, count=proof.rows, checksum=proof.checksum))
+        return True
+
+    def _keys_at_risk(self, step: Replay) -> list[ForeignKey]:
+        """Return the foreign keys that the statement may violate. SQLite would check those only on COMMIT."""
+        schema = self._transaction.capture.schema
+        if not self._transaction.database.pragma("foreign_keys"):
+            return []
+        if step.operation == DELETE:
+            return schema.referring_to(step.table)
+        table_schema = schema.table(step.table)
+        written = {table_schema.columns[position] for position in step.columns}
+        return [key for key in table_schema.foreign_keys if step.operation == INSERT or written & {*key.columns}]
+
+    def _install(self, tables: set[str]) -> None:
+        transaction = self._transaction
+        with transaction.internal():
+            for table in sorted(tables):
+                try:
+                    transaction.capture.install(table)
+                except UnsupportedTable as error:
+                    raise NotReplicable(str(error)) from None
+
+    def _run_write(self, cursor: GuardedCursor, sql: str, runs: Iterator[Any], info: StatementInfo, many: bool) -> None:
+        before = self._sequences() if info.sets_sequence else {}
+        if many:
+            sqlite3.Cursor.executemany(cursor, sql, runs)
+        else:
+            for parameters in runs:
+                cursor.run(sql, parameters)
+        if cursor.description is not None:  # the rows of RETURNING would be lost in the rollback
+            cursor.read_ahead()
+        after = self._sequences() if info.sets_sequence else {}
+        for table in sorted(before.keys() | after.keys()):
+            if before.get(table) != after.get(table):
+                self._transaction.capture.sink.changes.append(SequenceSet(table, after.get(table)))
+
+    def _one_by_one(self, info: StatementInfo, sql: str, runs: list[Any]) -> Iterator[Any]:
+        """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
+        transaction = self._transaction
+        virtual_tables = transaction.capture.schema.virtual_tables
+        for parameters in runs:
+            # SQLite undoes only the run that failed. The runs before it stay captured.
+            self._undone_to = len(transaction.capture.sink.changes)
+            steps = []
+            if virtual_tables.named(info.target):
+                with transaction.internal():
+                    steps.append(virtual_write(transaction.cursor, virtual_tables, info, sql, parameters))
+            yield parameters
+            for step in steps:
+                transaction.capture.sink.changes.append(step)
+
+    def _sequences(self) -> dict[str, int]:
+        transaction = self._transaction
+        with transaction.internal():
+            return dict(transaction.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall())
+
+    def replay(
+        self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo, undo: Callable[[Exception], None]
+    ) -> None:
+        """Run a statement and record it as SQL. If its effects cannot be replicated, `undo` is given the error."""
+        transaction = self._transaction
+        authorizer = transaction.authorizer
+        with transaction.internal():
+            settings = read_pragmas(transaction.cursor)
+            transaction.capture.drop()
+            transaction.altering.before_statement()
+        authorizer.preparing, authorizer.may_write, authorizer.is_replayed = info, True, True
+        authorizer.refusal = ""
+        transaction.capture.sink.enabled, transaction.capture.sink.muted = False, True
+        try:
+            cursor.run(sql, parameters)
+        except sqlite3.Error as error:
+            self.fail(error, info)
+        finally:
+            authorizer.may_write = authorizer.is_replayed = False
+            cursor.read_ahead()
+            transaction.capture.sink.muted = False
+            transaction.capture.sink.enabled = transaction.state is State.WRITING
+        if info.makes_trigger and (refused := transaction.capture.schema.virtual_tables.refused):
+            reason = f"{min(refused.values())}, so it cannot be replicated. {FILL_OTHERWISE}"
+            undo(NotReplicable(reason))
+            raise NotReplicable(reason)
+        with transaction.internal():
+            transaction.capture.schema.forget()
+            filled = transaction.altering.after_statement(sql, parameters, info)
+        if transaction.unchecked is not None:
+            transaction.unchecked |= filled
+        transaction.capture.sink.changes.append(Statement(sql, list(parameters), settings))
+
+    def fail(self, error: sqlite3.Error, info: StatementInfo) -> NoReturn:
+        """Raise the appropriate error for a failed statement."""
+        transaction = self._transaction
+        transaction.pausing.raise_if_interrupted(error)
+        if transaction.state is State.WRITING and not transaction.connection.in_transaction:
+            # SQLite rolls back automatically after an interrupt, a full disk or an I/O error.
+            transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Retry it"))
+            raise error
+        cause, transaction.capture.sink.error = transaction.capture.sink.error, None
+        if cause is not None:
+            raise cause from None
+        if transaction.authorizer.refusal:
+            raise NotReplicable(transaction.authorizer.refusal) from None
+        if isinstance(error, sqlite3.IntegrityError) and transaction.state is not State.IDLE:
+            transaction.read_set.failed(info)
+        raise error

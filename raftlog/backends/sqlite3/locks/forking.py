@@ -1,0 +1,134 @@
+"""Delays a fork until no other thread is inside SQLite or in a writing transaction.
+
+SQLite's mutexes and part of its lock state live in process memory, which a fork copies unchanged. The child has no
+thread to release them, so it would hang or find the database permanently locked. A node that is running temporarily in
+this process is stopped before the fork (node/one_voter.py).
+
+The operating system's file locks stay with the parent, so the child closes its copies of all connections before it
+opens one. Otherwise, once the parent exits, another process would consider the database's shared memory file unused and
+reinitialize it while the child is using it.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import weakref
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from django.db import connections
+
+from raftlog.backends.sqlite3 import idle_pool
+from raftlog.backends.sqlite3.locks.connection_lock import gate
+from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.log_fields import log_fields
+from raftlog.runtime import clock, forks
+
+logger = logging.getLogger("raftlog.apply")
+
+LONGEST_WAIT: Final = 30.0  # seconds
+POLL_INTERVAL: Final = 0.001  # seconds
+
+# The transactions of all open connections. DatabaseWrapper adds each, with the gate held.
+transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
+# The DatabaseWrappers of all threads. Each one adds itself.
+wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
+# One thread forks at a time.
+_forking = threading.Lock()
+# The forking thread holds the locks of these connections until the fork is done. Only it changes the list.
+_held: list[Transaction] = []
+
+
+def _end_transactions() -> None:
+    """Wait for the other threads to finish their transactions, and prevent them from starting new ones.
+
+    The node is still running, so these transactions can commit.
+    """
+    _forking.acquire()
+    if _writes():
+        return  # the other threads wait for this one
+    own = _own_transactions()
+    with gate:
+        others = [
+            transaction for transaction in transactions if not (transaction in own or transaction.belongs_to_node)
+        ]
+    _wait_for_all(others, _take)
+
+
+def _wait_for_all(wanted: Iterable[Transaction], condition: Callable[[Transaction], bool]) -> bool:
+    """Wait until each transaction has met the condition. Returns False on timeout."""
+    deadline = clock.monotonic() + LONGEST_WAIT
+    for transaction in wanted:
+        while not condition(transaction):
+            if clock.monotonic() > deadline:
+                return False
+            clock.sleep(POLL_INTERVAL)
+    return True
+
+
+def _take(transaction: Transaction) -> bool:
+    """Lock a connection until _after_fork(). Returns False if it is in use or has a writing transaction."""
+    if not transaction.lock.acquire(blocking=False):
+        return False
+    if transaction.write_lock.held:
+        transaction.lock.release()
+        return False
+    _held.append(transaction)
+    return True
+
+
+def _before_fork() -> None:
+    gate.acquire()
+    own = _own_transactions()
+    # A thread that is outside SQLite must pass the gate to re-enter it.
+    if not _wait_for_all(list(transactions), lambda each: each.lock.is_outside or each in own or _take(each)):
+        logger.warning(
+            "forking while a thread has been using the database for %g s, so the child process may find it locked. "
+            "Fork before threads use the database, or use the start method 'spawn'",
+            LONGEST_WAIT,
+            extra=log_fields("fork_beside_writer"),
+        )
+
+
+def _writes() -> bool:
+    """Return whether the forking thread has a writing transaction."""
+    return any(transaction.write_lock.held for transaction in _own_transactions())
+
+
+def _own_transactions() -> set[Transaction]:
+    """The transactions of the forking thread."""
+    return {wrapper.connection.transaction for wrapper in _own_wrappers()}
+
+
+def _own_wrappers() -> list[Any]:
+    own: Any = connections.all(initialized_only=True)
+    return [wrapper for wrapper in own if getattr(wrapper.connection, "transaction", None) in transactions]
+
+
+def _after_fork() -> None:
+    for transaction in _held:
+        transaction.lock.release()
+    _held.clear()
+    gate.release()
+
+
+def _after_fork_in_child() -> None:
+    if _forking.locked():  # not after a fork that ran no hooks
+        _after_fork()
+        _forking.release()
+    others = set(transactions) - _own_transactions()
+    for transaction in others:
+        transaction.connection.close_files()  # without notifying the node
+    for wrapper in wrappers:  # under uWSGI, a thread other than the forking one may notice the fork first
+        if getattr(wrapper.connection, "transaction", None) in others:
+            wrapper.connection = None
+    idle_pool.forked()
+    for wrapper in _own_wrappers():
+        wrapper.forked()
+
+
+forks.in_write_transaction.append(_writes)
+forks.pauses[forks.TRANSACTIONS] = forks.Pause(_end_transactions, _forking.release)
+forks.pauses[forks.DATABASE] = forks.Pause(_before_fork, _after_fork)
+forks.in_child(_after_fork_in_child)

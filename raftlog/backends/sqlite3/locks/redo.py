@@ -1,0 +1,80 @@
+"""Redoes the captured changes of a transaction that was paused (pause.py)."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from raftlog.backends.sqlite3.apply.entry import constraints_as_conflicts, sums
+from raftlog.backends.sqlite3.capture.changes import Changes
+from raftlog.backends.sqlite3.capture.triggers import changed_rows
+from raftlog.client.exceptions import UniqueConflict
+from raftlog.state_machine.sqlite.config import switch_triggers
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
+from raftlog.state_machine.sqlite.virtual_tables import Copies
+from raftlog.state_machine.transactions.step_builder import columns_to_set
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
+
+
+def redo(
+    cursor: sqlite3.Cursor,
+    changes: Changes,
+    table_schemas: Mapping[int, SQLiteTable],
+    savepoints: Sequence[tuple[str, int]],
+    schema: Schema,
+) -> None:
+    """Redo the changes, and recreate each savepoint at its position. Raises UniqueConflict or Refused.
+
+    The changes include the effects of the project's triggers, so only the trigger copies for virtual tables fire.
+    """
+    has_triggers, copies = schema.has_triggers(), Copies(cursor)
+    if has_triggers:
+        switch_triggers(cursor.connection, on=False)
+    try:
+        start = 0
+        for name, stop in [*savepoints, (None, len(changes))]:
+            copies.make(schema.virtual_tables)
+            for change in changes.between(start, stop):
+                if isinstance(change, Addition):
+                    _add(cursor, schema.table(change.table), change)
+                    continue
+                for sql, parameters in _statements(change, table_schemas):
+                    cursor.execute(sql, parameters)
+            copies.drop()  # before the savepoint, or rolling back to it would restore them
+            if name is not None:
+                cursor.execute(f"SAVEPOINT {quoted(name)}")
+            start = stop
+    except sqlite3.IntegrityError as error:
+        taken = "another transaction took the value while the write lock was released"
+        raise UniqueConflict(f"{error}: {taken}. Retry the transaction") from error
+    finally:
+        if has_triggers:
+            copies.drop()
+            switch_triggers(cursor.connection, on=True)
+
+
+def _add(cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition) -> None:
+    with constraints_as_conflicts(step):
+        for old, changed, values in sums(cursor, table_schema, step):
+            cursor.execute(table_schema.update_by_key(changed), [*values, *table_schema.key_of(old)])
+
+
+def _statements(change: Captured, table_schemas: Mapping[int, SQLiteTable]) -> Iterator[tuple[str, Sequence[Any]]]:
+    if isinstance(change, SequenceSet):
+        yield "DELETE FROM main.sqlite_sequence WHERE name = ?", (change.table,)
+        if change.value is not None:
+            yield "INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (change.table, change.value)
+        return
+    if isinstance(change, VirtualWrite):
+        yield from ((change.sql, parameters) for parameters in change.runs)
+        return
+    assert isinstance(change, tuple), "a schema change was paused: this is a bug in raftlog"
+    for table_schema, old, new in changed_rows([change], table_schemas):
+        if new is None:
+            yield table_schema.delete_by_key(), table_schema.key_of(old)
+        elif old is None:
+            yield table_schema.insert(), new
+        elif changed := columns_to_set(table_schema, change[2]):
+            yield table_schema.update_by_key(changed), [*(new[column] for column in changed), *table_schema.key_of(old)]

@@ -1,0 +1,1 @@
+"""Schema changes: which tables they have altered, and whether every host can repeat them."""

@@ -1,0 +1,157 @@
+"""The authorizer callback, which SQLite consults about each action of a statement that it prepares.
+
+It refuses statements that would commit rows on this host only, or produce different rows on each node, and it records
+the tables that a statement reads and writes. It is never removed or replaced, because that would expire every prepared
+statement. Rule: host's write lock.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
+from raftlog.backends.sqlite3.sql import pragmas
+from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.statements import StatementKind
+from raftlog.state_machine.sqlite.config import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.state_machine.sqlite.virtual_tables import NONE, VirtualTables
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
+
+_REFUSED_ACTIONS: Final = {
+    sqlite3.SQLITE_ATTACH: "ATTACH is refused, because other files are not replicated; use a database alias",
+    sqlite3.SQLITE_DETACH: "DETACH is not supported, because no database can be attached",
+    sqlite3.SQLITE_CREATE_TEMP_TABLE: "temporary tables are lost in the local rollback on commit; use a CTE",
+    sqlite3.SQLITE_CREATE_TEMP_VIEW: "temporary views are lost in the local rollback on commit; use a CTE",
+    sqlite3.SQLITE_CREATE_TEMP_TRIGGER: (
+        "temporary triggers are lost in the local rollback on commit; move their logic into the application"
+    ),
+}
+_REFUSED_TRIGGER: Final = (
+    "triggers would fire again on every node, and this version of Python cannot disable them; use Python 3.12 "
+    "or newer, or move their logic into the application"
+)
+_ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
+
+
+class Authorizer:
+    """One connection's callback. Its attributes are set for each statement, with the connection's lock held.
+
+    As a reentrant context manager, it takes that lock and allows every action, for raftlog's own statements.
+    """
+
+    def __init__(self, lock: ConnectionLock) -> None:
+        # Keep only two methods, because the lock itself refers to the connection. RowSink explains why that matters.
+        self._acquire, self._release = lock.acquire, lock.release
+        # Triggers are allowed only if the state machine can stop them from firing a second time.
+        self.allows_triggers = can_switch_triggers_off()
+        self._entered = 0  # how many `with` blocks are open
+        # Whether the application's statement runs in a transaction that is ready to capture its rows.
+        self.may_write = False
+        # Whether statements may write to raftlog's own tables. ApplyPort sets it.
+        self.allows_own_tables = False
+        # Whether the statement is replicated as SQL, in which case its rows need no capture triggers.
+        self.is_replayed = False
+        self.preparing: StatementInfo | None = None  # the application's current or most recent statement
+        # The modules of the virtual tables that this transaction created. Transaction._reset() clears it.
+        self.modules: set[str] = set()
+        # The tables that have capture triggers. Any other table that the statement writes to is added to `missing`.
+        self.captured: dict[str, int] = {}
+        self.missing: set[str] = set()
+        # Tables whose rows are not captured. SQLite itself ensures that only their modules write to the `shadows`.
+        self.virtual_tables: VirtualTables = NONE
+        # Why the last statement was refused, or "". The caller clears it before each statement.
+        self.refusal = ""
+
+    def __enter__(self) -> None:
+        self._acquire()
+        self._entered += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._entered -= 1
+        self._release()
+
+    def __call__(
+        self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
+    ) -> int:
+        if self._entered:
+            return sqlite3.SQLITE_OK
+        info = self.preparing
+        if info is not None:
+            info.prepared = True
+        if action == sqlite3.SQLITE_READ:
+            is_capture = inner and inner.startswith(OWN_TRIGGER_PREFIX)
+            if info is not None and first and database != "temp" and not is_capture:
+                info.reads.add(first)
+                if inner:
+                    self._note_read_by(inner, first, info)
+            return sqlite3.SQLITE_OK
+        if action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE):
+            return sqlite3.SQLITE_OK
+        reason = self._refusal_of(action, first or "", second, info)
+        if inner and first and info is not None and action in _ROW_ACTIONS:
+            self._note_read_by(inner, first, info)
+        if not reason:
+            is_skipped = action == sqlite3.SQLITE_PRAGMA and pragmas.is_skipped(first or "", second)
+            return sqlite3.SQLITE_IGNORE if is_skipped else sqlite3.SQLITE_OK
+        self.refusal = reason
+        return sqlite3.SQLITE_DENY
+
+    def _note_read_by(self, inner: str, table: str, info: StatementInfo) -> None:
+        """`inner` is the name of one of the project's triggers or views."""
+        is_virtual = table in self.virtual_tables or (inner, table) in self.virtual_tables.own_rows
+        if self.allows_triggers and table not in OWN_TABLES and not is_virtual:
+            info.trigger_reads.add(table)
+
+    def _refusal_of(self, action: int, first: str, second: str | None, info: StatementInfo | None) -> str:
+        if action in _ROW_ACTIONS:
+            # Opening a virtual table reports this action. A statement cannot do it, because SQLite itself refuses.
+            is_description = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
+            return "" if is_description or first in self.virtual_tables.shadows else self._row_refusal(first, info)
+        if action in _REFUSED_ACTIONS:
+            return _REFUSED_ACTIONS[action]
+        if action == sqlite3.SQLITE_PRAGMA:
+            return pragmas.refusal(first, second)
+        if action == sqlite3.SQLITE_TRANSACTION and first != "ROLLBACK":
+            return f"{first} must go through Django's connection; use atomic() or commit()"
+        if action == sqlite3.SQLITE_SAVEPOINT and not self.may_write:
+            return "savepoints must go through Django's cursor, inside a transaction"
+        if action in (sqlite3.SQLITE_ANALYZE, sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_TRANSACTION):
+            return ""
+        if info is None or not self._is_schema(info) or not self.may_write:
+            return "schema statements must go through Django's cursor"
+        return self._schema_refusal(action, first, second, info)
+
+    def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:
+        if action == sqlite3.SQLITE_CREATE_VTABLE:
+            self.modules.add(str(second))
+            lack = cannot_replay_virtual()
+            return f"virtual table {first} {lack}" if lack else ""
+        if action == sqlite3.SQLITE_CREATE_TRIGGER:
+            info.makes_trigger = True
+            return "" if self.allows_triggers else _REFUSED_TRIGGER
+        return ""
+
+    def _is_schema(self, info: StatementInfo) -> bool:
+        """Return whether this is a schema statement. That includes a SELECT whose functions write."""
+        return self.is_replayed and info.kind is not StatementKind.WRITE
+
+    def _row_refusal(self, table: str, info: StatementInfo | None) -> str:
+        if info is None or not self.may_write:
+            return f"rows of {table} must be changed through Django's cursor, so that they are replicated"
+        if self._is_schema(info):
+            info.writes.add(table)
+            return ""
+        if table in OWN_TABLES:
+            return "" if self.allows_own_tables else f"{table} belongs to raftlog and cannot be written to directly"
+        if table == "sqlite_sequence":
+            return "" if info.sets_sequence else "a statement that changes sqlite_sequence must name it directly"
+        if table.startswith("sqlite_"):
+            return f"{table} belongs to SQLite and cannot be written to directly"
+        if table in self.virtual_tables:
+            return ""
+        info.writes.add(table)
+        if self.is_replayed or table in self.captured:
+            return ""
+        self.missing.add(table)
+        return f"table {table} has no triggers yet"  # never shown: the Writer installs them and retries

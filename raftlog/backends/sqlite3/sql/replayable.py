@@ -1,0 +1,161 @@
+"""Asks SQLite whether every host would get the same rows from a statement (rule: large statements).
+
+EXPLAIN lists all that a statement does, including its defaults, constraints, triggers and foreign key actions. Callers
+are inside the transaction's internal(), and have dropped the capture triggers.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from functools import cache, partial
+from typing import Any, Final, NamedTuple
+
+from django.db.backends.sqlite3._functions import register
+
+from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
+from raftlog.backends.sqlite3.capture.triggers import table_schema_of
+from raftlog.backends.sqlite3.capture.virtual_tables import as_stored
+from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
+from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
+from raftlog.state_machine.tokens import TokenKind, Words, sqlite_tokens
+from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
+from raftlog.state_machine.transactions.write_set import Replay
+
+_DETERMINISTIC: Final = 0x800  # SQLITE_DETERMINISTIC
+# SQLite calls these deterministic, although they can read the clock or the host's time zone.
+_DATES: Final = frozenset({"date", "time", "datetime", "julianday", "strftime", "unixepoch", "timediff"})
+_ROWID_NAMES: Final = frozenset({"rowid", "_rowid_", "oid"})
+
+
+class Program(NamedTuple):
+    """What a statement does that computes no values of its own."""
+
+    reads: set[str]  # tables
+    indexed: set[str]  # those of them that it reads through an index
+
+
+def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> Replay | None:
+    """Return the statement as a step without its proof, or None if its rows must be replicated instead."""
+    words = Words(sqlite_tokens(sql))
+    target, find = table_schema_of(schema, table), partial(table_schema_of, schema)
+    columns = proved_columns(words, target, find) if target is not None and not target.resolves else None
+    if target is None or columns is None:
+        return None
+    names = {words.text(position) for position in range(len(words))}
+    if names & _ROWID_NAMES or names & {view.lower() for view in schema.virtual_tables.views}:
+        return None
+    sql = with_clock_read(
+        sql, words, _clock_calls(words), lambda call: cursor.execute(f"SELECT quote({call})").fetchone()[0]
+    )
+    parameters = as_stored(cursor, parameters)
+    program = _program_of(cursor, sql, parameters)
+    if program is None:
+        return None
+    if words[0] == "INSERT" and _may_generate_keys(words, target, schema):
+        source = _source_of(words, schema)
+        if source is None or not _is_rowid(source):
+            return None
+        # Rows that tie come in the order of the origin's plan, which is that of the key unless it uses an index.
+        if source.name in program.indexed:
+            return None
+        is_ordered = any(words[at] == "ORDER" for at in words.at_top())
+        sql += f"{',' if is_ordered else ' ORDER BY'} {quoted(source.name)}.{quoted(source.columns[source.key[0]])}"
+    return Replay(table, OPERATIONS[words[0]], sql, parameters, read_pragmas(cursor), sorted(program.reads), columns)
+
+
+def copies_only(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> bool:
+    """Return whether an INSERT … SELECT of a schema editor gives the same rows on each host."""
+    words, target = Words(sqlite_tokens(sql)), table_schema_of(schema, table)
+    return (
+        target is not None
+        and proved_columns(words, target, partial(table_schema_of, schema)) is not None
+        and not _may_generate_keys(words, target, schema)
+        and _program_of(cursor, sql, parameters) is not None
+    )
+
+
+def _clock_calls(words: Words) -> Iterator[range]:
+    for at in range(len(words)):
+        if words[at] == "CURRENT_TIMESTAMP":
+            yield range(at, at + 1)
+        elif (
+            words[at] == "STRFTIME"
+            and [words.text(at + n) for n in (3, 4, 5)] == [",", "now", ")"]
+            and words.tokens[at + 2].kind == words.tokens[at + 4].kind == TokenKind.STRING
+        ):
+            yield range(at, at + 6)
+
+
+def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | None:
+    """Return None if the statement runs a trigger, or uses a function or table that may differ between hosts."""
+    # A cached EXPLAIN may be out of date (findings/sqlite-cached-explain.sh), so each has a text of its own.
+    opcodes = cursor.execute(f"EXPLAIN /* {os.urandom(8).hex()} */ {sql}", parameters).fetchall()
+    trees = {
+        page: (kind, table)
+        for page, kind, table in cursor.execute("SELECT rootpage, type, tbl_name FROM main.sqlite_master")
+    }
+    portable = _portable_functions()
+    others = {row[0] for row in _functions(cursor) - portable}  # an application may redefine any function
+    program = Program(set(), set())
+    for _, opcode, _, page, database, described, *_ in opcodes:
+        if opcode in ("Program", "VOpen", "VUpdate"):
+            return None
+        if opcode.startswith(("Function", "PureFunc", "AggStep")):
+            name = str(described).partition("(")[0].lower()
+            is_known = name not in others and any(row[0] == name for row in portable)
+            if not (name.upper() in AGGREGATES if opcode.startswith("AggStep") else is_known):
+                return None
+        elif opcode in ("OpenRead", "ReopenIdx"):
+            kind, table = trees.get(page, ("", "")) if database == 0 else ("", "")
+            if is_replicated(table) and table:
+                program.reads.add(table)
+                program.indexed.update([table] if kind == "index" else [])
+            elif table != "sqlite_sequence":  # which AUTOINCREMENT reads
+                return None
+    return program
+
+
+def _functions(cursor: sqlite3.Cursor) -> frozenset[tuple[Any, ...]]:
+    """Return (name, builtin, type, encoding, arguments, flags) of the connection's scalar functions."""
+    return frozenset(row for row in cursor.execute("PRAGMA function_list").fetchall() if row[2] == "s")
+
+
+@cache
+def _portable_functions() -> frozenset[tuple[Any, ...]]:
+    """Return the deterministic functions that every connection of Django has."""
+    with closing(sqlite3.connect(":memory:")) as connection:
+        register(connection)
+        found = _functions(connection.cursor())
+    return frozenset(row for row in found if row[5] & _DETERMINISTIC and row[0] not in _DATES)
+
+
+def _is_rowid(table_schema: SQLiteTable) -> bool:
+    return bool(table_schema.autoincrement or table_schema.rowid_key)
+
+
+def _source_of(words: Words, schema: Schema) -> SQLiteTable | None:
+    """Return the table of an INSERT … SELECT that has just one, without an alias."""
+    at = next((position for position in words.at_top() if words[position] == "FROM"), None)
+    if at is None or (at + 2 < len(words) and words[at + 2] not in ("WHERE", "ORDER", ";")):
+        return None
+    return table_schema_of(schema, name_at(words, at + 1))
+
+
+def _may_generate_keys(words: Words, target: SQLiteTable, schema: Schema) -> bool:
+    """Return whether SQLite may number the new rows, in the order in which it happens to select them."""
+    if not _is_rowid(target):
+        return False
+    source, top = _source_of(words, schema), list(words.at_top())
+    start = words.find(("(",))
+    select = next(position for position in top if words[position] == "SELECT")
+    listed = [words.text(at) for at in range(start + 1, select - 1, 2)] if 0 <= start < select else []
+    key = target.columns[target.key[0]].lower()
+    if source is None or source.hidden_key or key not in listed:
+        return True
+    items = [at + 1 for at in top if at == select or (at > select and words[at] == ",")]
+    item = items[listed.index(key)] if len(items) == len(listed) else len(words)
+    is_source_key = words.text(item) in [source.columns[position].lower() for position in source.key]
+    return not (is_source_key and words[item + 1] in (",", "FROM"))
