@@ -26,6 +26,7 @@ class Ledger:
         self._times: list[float] = []  # ascending
         self._refused: set[str] = set()
         self._unknown: set[str] = set()
+        self.looked_up: set[str] = set()  # those whose outcome was unknown at first
         self._errors: deque[str] = deque(maxlen=5)
 
     def set_accounts(self, accounts: dict[str, int]) -> None:
@@ -49,6 +50,9 @@ class Ledger:
 
     def note(self, write: dict[str, Any], answer: str) -> None:
         """Note the answer of `manage.py teller`."""
+        answer, is_looked_up, _ = answer.partition(" after a lookup")
+        if is_looked_up:
+            self.looked_up.add(write["reference"])
         if answer == "paid":
             self.acknowledge(write["reference"])
         elif answer == "refused":

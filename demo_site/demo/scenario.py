@@ -30,6 +30,7 @@ class Result:
     killed: int = 0
     acknowledged: int = 0
     transactions: int = 0  # of the acknowledged: payments by plain ORM code; the others are commands
+    looked_up: int = 0  # writes whose outcome was unknown at first
     lost: int = 0
     doubled: int = 0
     databases_equal: bool = False
@@ -150,7 +151,7 @@ class Scenario:
         found: Comparison = compare(databases, self.ledger.acknowledged, self.ledger.refused)
         result = self.result
         result.acknowledged = self.ledger.acknowledged_count
-        result.unknown = len(self.ledger.unknown)
+        result.looked_up, result.unknown = len(self.ledger.looked_up), len(self.ledger.unknown)
         result.lost, result.doubled = len(found.lost), len(found.doubled)
         result.databases_equal = found.databases_equal
         result.problems = list(found.problems())

@@ -37,6 +37,7 @@ class Command(BaseCommand):
             "examples:\n"
             "  manage.py demo                     three nodes; the leader is killed\n"
             "  manage.py demo --nodes 7 --kill 3  three of seven at once\n"
+            "  manage.py demo --commands 5000     a longer run\n"
             "  manage.py demo --serve             a page that shows how Raft works, on seven nodes\n"
             "  manage.py demo --serve --nodes 3   the same on a small machine\n\n"
             "The exit code is 0 only if no acknowledged write was lost or duplicated and all databases are equal."
@@ -46,7 +47,7 @@ class Command(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("--nodes", type=int, help="number of nodes (default: 3; 7 with --serve)")
         parser.add_argument("--kill", type=int, default=None, help="nodes to kill, leader first (default: 1)")
-        parser.add_argument("--commands", type=int, default=2000, help="number of writes (default: 2000)")
+        parser.add_argument("--commands", type=int, default=300, help="number of writes (default: 300)")
         parser.add_argument(
             "--dir", type=Path, help="where to keep logs and databases (default: a temporary directory)"
         )
@@ -138,6 +139,7 @@ def tell(result: Result, output: Output) -> None:
     rows = [
         ["acknowledged", result.acknowledged, "writes that were confirmed to the client"],
         ["by transactions", result.transactions, "of those were plain ORM code in atomic(); the rest were commands"],
+        ["looked up", result.looked_up, "writes with an unknown outcome, which the client then looked up"],
         ["lost", result.lost, "acknowledged, but missing from a node's database"],
         ["duplicated", result.doubled, "applied more than once"],
         ["databases equal", result.databases_equal, "all rows of all replicated tables, on all nodes"],

@@ -1,10 +1,11 @@
 """`manage.py teller`: the application process of one host, which moves money for `manage.py demo`.
 
-It reads one write per line from standard input, as JSON, and replies on standard output with "paid", "refused" or an
-error.
+It reads one write per line from standard input, as JSON, and replies on standard output with "paid" or "refused",
+followed by "after a lookup" if the outcome was unknown at first.
 """
 
 import json
+import os
 import sys
 from typing import Any
 
@@ -13,10 +14,11 @@ from django.db import OperationalError
 
 from demo_site.bank.commands import NotEnoughMoney, transfer
 from demo_site.bank.payments import pay
-from raftlog.exceptions import ProposalError
+from raftlog import outcome
+from raftlog.exceptions import OutcomeUnknown, ProposalError
 from raftlog.runtime import clock
 
-RETRY_TIMEOUT = 60.0  # seconds to keep retrying a write while the node is down or the cluster has no quorum
+LOOKUP_TIMEOUT = 2.0  # seconds
 PAUSE = 0.05
 
 
@@ -30,22 +32,26 @@ class Command(BaseCommand):
 
 
 def answer(kind: str, reference: str, **write: Any) -> str:
-    """Retry the write until its outcome is known. The reference makes retrying safe.
+    """Make the write. Look up an unknown outcome, and otherwise retry, which the reference makes safe.
 
-    A "payment" is a transaction of plain ORM code. A "transfer" is a command, which runs on every node.
+    A "payment" is a transaction of plain ORM code. A "transfer" is a command, which runs on every node. This waits for
+    a node that is down for as long as the demo runs.
     """
-    deadline = clock.monotonic() + RETRY_TIMEOUT
-    while True:
+    demo, note = os.getppid(), ""
+    while os.getppid() == demo:
         try:
-            if kind == "payment":
-                pay(reference=reference, **write)
-            else:
-                transfer.with_options(idempotency_key=reference).propose(reference=reference, **write)
+            try:
+                if kind == "payment":
+                    pay(reference=reference, **write)
+                else:
+                    transfer.with_options(idempotency_key=reference).propose(reference=reference, **write)
+            except OutcomeUnknown as unknown:
+                note = " after a lookup"
+                outcome(unknown.proposal_id, LOOKUP_TIMEOUT)
         except NotEnoughMoney:
-            return "refused"
-        except (OperationalError, ProposalError) as error:
-            if clock.monotonic() > deadline:
-                return f"{type(error).__name__}: {error}"
+            return f"refused{note}"
+        except (OperationalError, ProposalError):
             clock.sleep(PAUSE)
         else:
-            return "paid"
+            return f"paid{note}"
+    sys.exit("the demo has ended")
