@@ -22,7 +22,7 @@ from raftlog.client.exceptions import (
 )
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
-from raftlog.exceptions import NotProposed, WriteLockHeld
+from raftlog.exceptions import NotProposed
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.state_machine.transactions import fragments
@@ -63,11 +63,11 @@ class BaseTransaction(ABC):
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
         self.manual = False
         self.state = State.IDLE
-        # The bytes by which statements that every host replays have enlarged the database, if _collect() can tell.
+        # The bytes by which statements that every host replays have enlarged the database, if the backend can tell.
         self.growth = 0
         # Why the state is DEAD, or None in any other state.
         self._death: Exception | None = None
-        self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _reset() clears it
+        self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _abandon() clears it
 
     @abstractmethod
     def internal(self) -> AbstractContextManager[None]:
@@ -125,7 +125,7 @@ class BaseTransaction(ABC):
 
     def _end_dead(self) -> None:
         death = self._death
-        self._reset()
+        self._abandon()
         if death is not None:
             effects.note_error(death)
             raise death
@@ -200,25 +200,16 @@ class BaseTransaction(ABC):
 
     def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         """Propose an entry and return its result. Raises TransactionNotProposed or TransactionOutcomeUnknown."""
-        while True:
-            try:
-                apply_result = self._commit_entry(write_set, body)
-                break
-            except WriteLockHeld as refusal:
-                holder = str(refusal)
-            except NotProposed:
-                raise
-            except BaseException:  # the outcome is unknown
-                effects.note_final_effect()
-                raise
-            self._queue_to_commit(holder)
+        try:
+            apply_result = self._commit_entry(write_set, body)
+        except NotProposed:
+            raise
+        except BaseException:  # the outcome is unknown
+            effects.note_final_effect()
+            raise
         if apply_result.kind is ApplyStatus.APPLIED:
             effects.note_final_effect()
         return apply_result
-
-    def _queue_to_commit(self, holder: str) -> None:
-        """Wait for the cluster's write lock, which only SQLite has."""
-        raise NotImplementedError
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
@@ -233,7 +224,3 @@ class BaseTransaction(ABC):
     @abstractmethod
     def _abandon(self) -> None:
         """Roll back, release every lock, and return to IDLE."""
-
-    @abstractmethod
-    def _reset(self) -> None:
-        """Clear the state of the finished transaction, and return to IDLE."""

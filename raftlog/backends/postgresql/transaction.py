@@ -423,9 +423,6 @@ class Transaction(BaseTransaction):
             self._upkeep.clear()
             self._clear()
 
-    def _reset(self) -> None:
-        self._abandon()
-
     def _end_on_server(self, session: Session) -> None:
         if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and the server decides without us
             session.connection.pgconn.finish()

@@ -1,59 +1,67 @@
 """The life cycle of a transaction on SQLite: BEGIN, taking the host's write lock, and committing through the log.
 
 A deferred transaction begins as a reader. Its first write takes the locks, and proceeds only if what it has read is
-unchanged. BEGIN IMMEDIATE and EXCLUSIVE take them at once.
+unchanged. BEGIN IMMEDIATE and EXCLUSIVE take them at once. An application's transaction is never committed locally: on
+commit it is rolled back, and its changes are proposed as an entry together with what it has read.
 
 Every use of the connection holds its `lock`, including when the watchdog thread pauses a transaction.
 
-Rules: reads before writes, host's write lock, cluster's write lock.
+Rules: certification, reads before writes, host's write lock, cluster's write lock.
 """
 
 from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
+from operator import length_hint
 from typing import Any, Final, TypeVar
 
 from django.db.utils import IntegrityError
 
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.keys import TransactionKeys
-from raftlog.backends.sqlite3.capture.read_set import ReadSet
+from raftlog.backends.sqlite3.capture.read_set import Reads, ReadSet
 from raftlog.backends.sqlite3.capture.savepoints import Savepoints
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.database_state import DatabaseState
 from raftlog.backends.sqlite3.file import DatabaseFile
+from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.locks.pause import Pausing
 from raftlog.backends.sqlite3.locks.row_locks import RowLocks
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
-from raftlog.backends.sqlite3.rolled_back import RolledBackTransaction
 from raftlog.backends.sqlite3.schema import modules
 from raftlog.backends.sqlite3.schema.altering import Altering
 from raftlog.backends.sqlite3.sql.additions import Additions
 from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.statements import StatementKind
-from raftlog.backends.transaction import State
+from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.contention import ROW_ATTEMPTS
 from raftlog.client.exceptions import DatabaseLocked, NotReplicable, TransactionConflict, WriteLockLost, retry_error
 from raftlog.client.node_log import NodeLog
+from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
-from raftlog.client.write_lock import locked
+from raftlog.client.write_lock import locked, lost
 from raftlog.conf import load_settings
+from raftlog.exceptions import WriteLockHeld
 from raftlog.state_machine.sqlite.config import guard_shadows
-from raftlog.state_machine.transactions.certify import ApplyResult, Refused, check_unchanged_since
+from raftlog.state_machine.transactions import fragments
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
 from raftlog.state_machine.transactions.write_set import (
     FOREIGN_KEYS_OFF,
+    FORMAT,
     HAS_REPLAYS,
     HAS_STATEMENTS,
+    SNAPSHOT,
     SOLE_WRITER,
     Addition,
     WriteSet,
@@ -61,20 +69,36 @@ from raftlog.state_machine.transactions.write_set import (
 
 # Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
+MAX_ATTEMPTS: Final = 50  # for a single statement in autocommit mode
 
 Result = TypeVar("Result")
 
 
-class Transaction(RolledBackTransaction):
-    """The state, locks and captured changes of one connection's transaction. See RolledBackTransaction."""
+def has_large_values(parameters: Any) -> bool:
+    """Return whether a statement's parameters take more than one fragment."""
+    return isinstance(parameters, (list, tuple)) and sum(map(length_hint, parameters)) > fragments.FRAGMENT_BYTES
 
-    altering: Altering
+
+class Transaction(BaseTransaction):
+    """The state, locks and captured changes of one connection's transaction."""
+
     applier: TransactionApplier
 
     def __init__(
-        self, connection: Connection, write_lock: WriteLock, log: TransactionLog, file: DatabaseFile, **options: Any
+        self,
+        connection: Connection,
+        write_lock: WriteLock,
+        log: TransactionLog,
+        file: DatabaseFile,
+        max_bytes: int,
+        snapshot_isolation: bool,
     ) -> None:
-        super().__init__(log, **options)
+        super().__init__(log, max_bytes=max_bytes)
+        self.cluster = TransactionWriteLock(log, self.lock_timeout)
+        self.snapshot_isolation = snapshot_isolation
+        # The applied index that the entry is based on. It is set at the first write and after a pause. Until then it
+        # has the previous transaction's value.
+        self.base = 0
         self.connection = connection
         self.file = file
         self.write_lock = write_lock
@@ -142,6 +166,9 @@ class Transaction(RolledBackTransaction):
             self._abandon()
             raise
 
+    def _is_fresh_anyway(self) -> bool:
+        return (held := self.cluster.held) is not None and held.is_fresh and not held.loss
+
     def _wait_for_confirmation(self) -> None:
         self.lock.outside(self.freshness.wait, self.log)
 
@@ -177,7 +204,11 @@ class Transaction(RolledBackTransaction):
             [(self._defers_foreign_keys,)] = self.cursor.execute("PRAGMA defer_foreign_keys").fetchall()
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
-        """Optimistic work gets keys from the leader, also in a retry, which would otherwise take those of others."""
+        """Return primary keys for rows that the ORM is about to insert, or None to let SQLite assign them.
+
+        Concurrent optimistic transactions would all get the same key from SQLite, so theirs come from the leader. So do
+        those of a retry under the write lock, because SQLite's next key may already be allocated to someone else.
+        """
         work = effects.current()
         if work is None or not work.can_retry or self.in_autocommit or self._locked_at_once:
             return None
@@ -201,11 +232,12 @@ class Transaction(RolledBackTransaction):
     # The write locks
 
     def lock_timeout(self) -> float:
+        """Return the seconds to wait for another holder of the write lock."""
         return self.database.pragma("busy_timeout") / 1000
 
     def _wait(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
         """Call a function that waits for a lock."""
-        self.lock_timeout()  # it must not use SQLite itself
+        self.lock_timeout()  # cache the PRAGMA now, because a thread inside lock.outside() must not use SQLite
         return self.lock.outside(function, *arguments, **keywords)
 
     def start_writing(self, attempt: int = 0) -> None:
@@ -310,15 +342,27 @@ class Transaction(RolledBackTransaction):
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         self.row_locks.conflicted(apply_result.rows)
-        return super()._refused(apply_result)
-
-    def _queue_to_commit(self, holder: str) -> None:
-        self._wait(self.cluster.take_to_commit, holder)
+        error = super()._refused(apply_result)
+        is_conflict = apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED)
+        return lost(apply_result.reason) if is_conflict and self.cluster.rules_out_conflicts else error
 
     # Statements in autocommit mode
 
+    def alone(self, run: Callable[[], None], parameters: Any = ()) -> None:
+        """Run a statement in a transaction of its own, and retry it if it conflicts."""
+        is_large = has_large_values(parameters)  # it is costly to repeat, so its first attempt already takes the lock
+        with effects.own_retries():
+            retry(lambda attempt: self._run_alone(run, attempt + is_large), self._may_try_again)
+
+    def _may_try_again(self, attempt: int, conflict: TransactionConflict) -> bool:
+        return attempt < MAX_ATTEMPTS
+
     def _run_alone(self, run: Callable[[], None], attempt: int) -> None:
-        """A statement that fails or changes nothing has no entry to certify, so it counts only under the lock."""
+        """Begin, run and commit. From the second attempt on, the statement takes a lock.
+
+        A statement that fails or changes nothing proposes no entry, so nothing certifies that it saw current rows. If
+        it ran without the cluster's write lock, it is therefore repeated under that lock.
+        """
         self.state, self._has_proposed = State.BEGUN, False
         is_optimistic = False
         try:
@@ -337,8 +381,19 @@ class Transaction(RolledBackTransaction):
 
     # Schema changes
 
-    def _begin_schema_change(self) -> None:
-        self.write_under_lock(super()._begin_schema_change)
+    def replay_in_entry(self, run: Callable[[], None]) -> None:
+        """Run a statement that is replicated as SQL, which requires an exclusive lock (rule: schema entries)."""
+        if not self.in_autocommit:
+            self.write_under_lock(partial(self.cluster.take, is_schema_lock=True))
+            run()
+        elif self.cluster.is_requested:  # for example, by a schema editor
+            self.alone(run)
+        else:
+            self.cluster.lock_schema()
+            try:
+                self.alone(run)
+            finally:
+                self.cluster.unlock_schema()
 
     def write_under_lock(self, take: Callable[[], None]) -> None:
         """Start or continue writing under the cluster's write lock, which `take` takes. Raises like start_writing()."""
@@ -359,7 +414,10 @@ class Transaction(RolledBackTransaction):
         """The cluster's write lock is granted through the log, so never wait for it with the host's write lock held."""
         with self.lock:
             if self.state in (State.IDLE, State.BEGUN):
-                super().lock_schema()
+                self.cluster.lock_schema()
+
+    def unlock_schema(self) -> None:
+        self.cluster.unlock_schema()
 
     # Savepoints
 
@@ -414,7 +472,20 @@ class Transaction(RolledBackTransaction):
         self.capture.committed()
         self._abandon()
 
+    def _commit_changes(self) -> None:
+        """Commit through the log if anything changed. Raises an error unless the entry is applied."""
+        try:
+            write_set = self._collect()
+            if write_set is not None and write_set.is_schema:
+                self._dry_run(write_set)
+            self._roll_back_locally()
+            if write_set is not None and (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
+                raise self._refused(apply_result)
+        finally:
+            self._abandon()
+
     def _collect(self) -> WriteSet | None:
+        """Return the write set, or None if nothing changed. Raises if the transaction itself violates a constraint."""
         self.file.check()
         with self.internal():
             sink = self.capture.sink
@@ -428,11 +499,23 @@ class Transaction(RolledBackTransaction):
             allocated, counted = self.keys.origins(builder)
             self.read_set.add_tables(counted)
             reads = self.read_set.resolve(targets_only=self.snapshot_isolation)
-            write_set = self.write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
+            write_set = self._write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
             self.growth = self._bytes_beyond_file() if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS) else 0
         write_set.allocated = allocated
         if self._locked_at_once and (held := self.cluster.held) and not held.claim.is_schema_lock:
             write_set.flags |= SOLE_WRITER
+        return write_set
+
+    def _write_set(self, builder: StepBuilder, reads: Reads, flags: int) -> WriteSet:
+        def named(rows: Mapping[tuple[str, tuple[Any, ...]], Any]) -> list[list[Any]]:
+            return [[builder.table_of(table_schema), *key] for (_, key), table_schema in rows.items()]
+
+        rows = named(reads.rows)
+        flags |= builder.flags | (SNAPSHOT if self.snapshot_isolation else 0)
+        tables = sorted(reads.tables | builder.read_tables)
+        write_set = WriteSet(FORMAT, self.base, flags, builder.tables, builder.all_steps(), tables, rows)
+        if self.snapshot_isolation:
+            write_set.locked_tables, write_set.locked_rows = sorted(reads.locked_tables), named(reads.locked_rows)
         return write_set
 
     def _bytes_beyond_file(self) -> int:
@@ -446,10 +529,24 @@ class Transaction(RolledBackTransaction):
             self.lock.outside(self.log.require_space, log, database)
 
     def _dry_run(self, write_set: WriteSet) -> None:
+        """Apply a schema entry as every host will, then roll it back. Raises the error that the log would cause."""
         if self.authorizer.modules and isinstance(self.log, NodeLog):
             modules.require(load_settings(), self.authorizer.modules)
-        with self.capture.sink.muting():
-            super()._dry_run(write_set)
+        with self.capture.sink.muting(), self.internal():
+            unread, kept = self.altering.classify()
+            self._roll_back_locally()
+            apply_result = self.altering.dry_run(write_set, unread, kept, applies_inline=self.log.holds_write_lock)
+        if apply_result.kind is not ApplyStatus.APPLIED:
+            raise self._refused(apply_result)
+
+    def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
+        """If the leader refuses the entry because another transaction has the write lock, queue for it and resend."""
+        while True:
+            try:
+                return super().apply_result_of(write_set, body)
+            except WriteLockHeld as refusal:
+                holder = str(refusal)
+            self._wait(self.cluster.take_to_commit, holder)
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         self._has_proposed = True
@@ -468,6 +565,7 @@ class Transaction(RolledBackTransaction):
             super().rollback()
 
     def _roll_back_locally(self) -> None:
+        """Roll back the changes in this host's database. A write set that was collected is unaffected."""
         with self.internal():
             self.pausing.end_watch()
             if self.connection.in_transaction:

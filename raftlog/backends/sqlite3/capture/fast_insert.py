@@ -19,8 +19,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.apply.entry import has_row
 from raftlog.backends.sqlite3.capture.triggers import table_schema_of
-from raftlog.backends.sqlite3.rolled_back import has_large_values
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction import Transaction, has_large_values
 from raftlog.state_machine.sqlite.schema import SQLiteTable, affinity
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES

@@ -8,19 +8,22 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.backends.sqlite3.capture.triggers import changed_rows, table_schema_of
-from raftlog.backends.sqlite3.rolled_back import Reads
 from raftlog.backends.sqlite3.sql.lookups import MAX_FOLLOWED, Found, KeyFinder
 from raftlog.backends.sqlite3.sql.statements import EVERYTHING, StatementInfo
 from raftlog.backends.statements import StatementKind
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
+from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
+from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.state_machine.transactions.write_set import Captured
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
 _KEPT: Final = 512
+MAX_PACKED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
 
 class _KeyFinder(KeyFinder):
@@ -43,6 +46,43 @@ class _KeyFinder(KeyFinder):
         # The plus sign hides the declared type from the converters of the sqlite3 module.
         sql = f"SELECT +{quoted(column)} FROM main.{quoted(table_schema.name)} WHERE {where} LIMIT {MAX_FOLLOWED + 1}"
         return [value for (value,) in self._cursor.execute(sql, parameters)]
+
+
+@dataclass
+class Reads:
+    """What a transaction has read. `rows` maps (table, key) to the table's schema."""
+
+    tables: set[str] = field(default_factory=set)
+    rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
+    # The subset that SELECT … FOR UPDATE has locked.
+    locked_tables: set[str] = field(default_factory=set)
+    locked_rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
+    packed: int = 0  # how many of `rows` stand for many keys
+    packed_bytes: int = 0
+
+    def lock(self, tables: set[str], rows: Mapping[tuple[str, tuple[Any, ...]], Any]) -> None:
+        """Record a locking read. `tables` are locked whole, because it did not find their rows by primary key."""
+        self.tables |= tables  # another transaction's lock on a row does not change the versions of the row's lookups
+        self.locked_tables |= tables
+        self.locked_rows.update((row, table_schema) for row, table_schema in rows.items() if row[0] not in tables)
+
+    def bound_memory(self) -> None:
+        """Pack the keys if there are many. Once the packed ones are too large, whole tables count as read instead."""
+        if len(self.locked_rows) > MAX_VERSIONED_ROWS:
+            self.locked_tables.update(name for name, _ in self.locked_rows)
+            self.locked_rows.clear()
+        if len(self.rows) - self.packed <= MAX_VERSIONED_ROWS:
+            return
+        loose: dict[str, tuple[Any, list[Key]]] = {}
+        for name, key in [row for row in self.rows if not is_packed(row[1])]:
+            loose.setdefault(name, (self.rows.pop((name, key)), []))[1].append(key)
+        for name, (table_schema, keys) in loose.items():
+            if self.packed_bytes > MAX_PACKED_BYTES:
+                self.tables.add(name)
+            elif name not in self.tables:
+                self.rows[name, (key := pack(keys))] = table_schema
+                self.packed_bytes += len(key[1])
+        self.packed = len(self.rows)
 
 
 class ReadSet:
