@@ -150,11 +150,6 @@ class KeptTable:
         return sorted(columns)
 
 
-def needs_dry_run(kept: Iterable[KeptTable], *, applies_inline: bool) -> bool:
-    """Return whether the origin needs a dry run. A log that applies inline needs one only for large tables."""
-    return not applies_inline or any(table.size > SMALL for table in kept)
-
-
 def adopt(rows: Rows, altered: Altered) -> bytes:
     """Give a table the origin's rows. Returns its new fingerprint, which differs from the entry's on failure."""
     table_schema = rows.table_schema_of(altered.table)

@@ -1,35 +1,51 @@
-"""Finds the tables that schema statements altered on SQLite, by a changed definition or root page.
+"""Finds the tables that a transaction's schema statements have altered, so that its entry can describe them.
 
-The authorizer also reports the tables whose rows such a statement writes.
+The tables are found by a changed definition or root page, and by the writes that the authorizer reports. Parsing the
+SQL would not do, because functions can alter tables too. A table's rows are read only if they may differ between hosts,
+or if there are few (rule: the origin's rows).
 """
 
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Any
 
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.triggers import Capture
-from raftlog.backends.sqlite3.schema.base_altering import BaseAltering
 from raftlog.backends.sqlite3.sql.replayable import copies_only
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.altered import KeptTable
-from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
+from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.table_schema import Definition, is_replicated, quoted
+from raftlog.state_machine.transactions.write_set import Altered, WriteSet
 
 
-class Altering(BaseAltering):
-    """The SQLite implementation of BaseAltering. Callers are inside the transaction's internal()."""
+class Altering:
+    """Tracks the altered tables of one connection's transaction. Callers are inside the transaction's internal()."""
 
     def __init__(self, cursor: sqlite3.Cursor, applier: TransactionApplier, capture: Capture) -> None:
-        super().__init__(applier)
+        self._applier = applier
         self._cursor = cursor
         self._capture = capture
         self._tables: dict[str, tuple[int, str]] = {}  # the root page and SQL of each, before the current statement
+        self.clear()
+
+    def clear(self) -> None:
+        # Table -> its definition before the first schema statement, or None if there has been no such statement.
+        self._before: dict[str, Definition] | None = None
+        # The tables whose row images a schema statement may have changed, and those that may have computed values.
+        self._changed: set[str] = set()
+        self._computed: set[str] = set()
+
+    @property
+    def has_computed(self) -> bool:
+        """Whether some values may differ between hosts until the end of the entry."""
+        return bool(self._computed)
 
     def before_statement(self) -> None:
-        self.note_definitions()
+        if self._before is None:
+            self._before = self._applier.schema.definitions()
         self._tables = self._read_tables()
 
     def after_statement(self, sql: str, parameters: Any, info: StatementInfo) -> set[str]:
@@ -38,7 +54,12 @@ class Altering(BaseAltering):
         filled = {name for name in after if name not in before or before[name][0] != after[name][0]}
         filled |= info.writes & after.keys()
         reshaped = {name for name in after.keys() - filled if before[name] != after[name]}
-        self.note_effects(filled, reshaped, lambda: self._computes(sql, parameters, info))
+        changed = filled | reshaped  # rows were written into the former, and the latter had columns changed in place
+        self._changed |= changed
+        if self._computed:  # the new rows may stem from values that an earlier statement has computed
+            self._computed |= filled
+        if changed and self._computes(sql, parameters, info):
+            self._computed.update(filter(self._has_rows, changed))
         return filled | (before.keys() - after.keys()) | (reshaped if info.has_references else set())
 
     def _computes(self, sql: str, parameters: Any, info: StatementInfo) -> bool:
@@ -51,24 +72,51 @@ class Altering(BaseAltering):
         rows = self._cursor.execute("SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table'")
         return {name: (page, sql) for name, page, sql in rows.fetchall() if page and is_replicated(name)}
 
-    def _names(self, tables: set[str]) -> set[str]:
-        return tables
+    def _has_rows(self, table: str) -> bool:
+        return bool(self._cursor.execute(f"SELECT 1 FROM main.{quoted(table)} LIMIT 1").fetchall())
 
-    def _with_rows(self, tables: set[str]) -> set[str]:
-        return {
-            name for name in tables if self._cursor.execute(f"SELECT 1 FROM main.{quoted(name)} LIMIT 1").fetchall()
-        }
+    def classify(self) -> tuple[list[Altered], list[KeptTable]]:
+        """Return the tables that were altered, created or dropped: those that need no reading, and the others."""
+        schema, before = self._applier.schema, self._before or {}
+        schema.forget()
+        after = schema.definitions()
+        changed = self._changed & after.keys()
+        names = changed | {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
+        rows, unread, kept = self._applier.rows, [], []
+        for name in sorted(names):
+            table_schema = rows.table_schema_of(name)
+            if table_schema is None or name in self._computed:
+                kept.append(KeptTable(rows, name))
+            elif name in before and name not in changed and before[name].rows == after[name].rows:
+                unread.append(Altered(name, None, is_unchanged=True))
+            elif rows.is_small(table_schema):
+                kept.append(KeptTable(rows, name))
+            else:
+                unread.append(Altered(name, None))
+        return unread, kept
 
-    @contextmanager
-    def _rolled_back(self, kept: list[KeptTable]) -> Iterator[None]:
-        cursor = self._cursor
-        cursor.execute("BEGIN IMMEDIATE")
+    def dry_run(
+        self, write_set: WriteSet, unread: list[Altered], kept: list[KeptTable], *, applies_inline: bool
+    ) -> ApplyResult:
+        """Apply the entry as every host will, then roll it back. Raises the database's own errors.
+
+        This adds the result of classify() to the write set, with the rows that the altered tables must contain. Call it
+        outside a transaction, holding the host's write lock.
+        """
+        write_set.altered = unread + [table.altered(None) for table in kept]
+        if applies_inline and all(table.size <= altered.SMALL for table in kept):
+            return APPLIED  # small tables are sent whole, and an inline log reports an error without a dry run
+        applier = self._applier
+        self._cursor.execute("BEGIN IMMEDIATE")
         try:
             self._capture.drop()
-            yield
+            apply_result = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set)
+            if apply_result.kind is ApplyStatus.APPLIED:
+                write_set.altered = unread + [table.altered(applier.rows) for table in kept]
         finally:
-            if cursor.connection.in_transaction:
-                cursor.execute("ROLLBACK")
-            self._applier.versions.forget()
-            self._applier.schema.forget()
+            if self._cursor.connection.in_transaction:
+                self._cursor.execute("ROLLBACK")
+            applier.versions.forget()
+            applier.schema.forget()
             self._capture.rolled_back()
+        return apply_result
