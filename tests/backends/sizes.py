@@ -7,7 +7,8 @@ from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 from raftlog.backends import large_statements
-from raftlog.state_machine.transactions import altered, certify, fragments, spool, step_builder
+from raftlog.backends.sqlite3.apply import references
+from raftlog.state_machine.transactions import altered, fragments, spool, step_builder
 
 LOW = (
     (large_statements, "LARGE_ROWS", 1),
@@ -15,7 +16,7 @@ LOW = (
     (step_builder, "PART_BYTES", 300),
     (fragments, "FRAGMENT_BYTES", 400),
     (spool, "IN_MEMORY", 200),
-    (certify, "MAX_SUSPECTS", 1),
+    (references, "MAX_SUSPECTS", 1),
 )
 
 

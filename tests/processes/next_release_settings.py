@@ -1,6 +1,6 @@
 """Settings that turn raftlog into a later release, whose feature version changes certification."""
 
-from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
+from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.state_machine import features
 from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
 from raftlog.testing.node_settings import *  # noqa: F403

@@ -5,8 +5,7 @@ import sqlite3
 
 import pytest
 
-from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
-from raftlog.backends.sqlite3.apply.entry import SqliteEntry
+from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from tests.torture import orm_verify
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
 from tests.torture.recorded import Orm
@@ -167,7 +166,7 @@ def test_a_broken_promise_is_told(tmp_path, calls, statements, problem):
 @pytest.mark.parametrize("name", Orm.mutations)
 def test_every_mutation_replaces_the_certification(name, monkeypatch):
     monkeypatch.setattr(TransactionEntry, "certify", TransactionEntry.certify)  # put back afterwards
-    monkeypatch.setattr(SqliteEntry, "_old_image", SqliteEntry._old_image)
+    monkeypatch.setattr(TransactionEntry, "_old_image", TransactionEntry._old_image)
     before = TransactionEntry.certify
     MUTATIONS[name]()
     assert TransactionEntry.certify is not before

@@ -51,9 +51,6 @@ class Rows(Protocol):
     def is_small(self, table_schema: Any) -> bool:
         """Return whether the rows take about SMALL bytes at most, without reading more. Hosts may disagree."""
 
-    def keeps_sum(self, table_schema: Any) -> bool:
-        """Return whether the table's rows come only from entries, so that it has a fingerprint."""
-
     def old_rows_may_stay(self, table_schema: Any) -> AbstractContextManager[None]:
         """Temporarily allow rewriting rows that violate a constraint that applies only to new rows."""
 

@@ -3,9 +3,6 @@
 This is optimistic concurrency control, with two kinds of evidence. Versions record which entry last changed a table or
 row (versions.py). Hashes of the rows as the transaction saw them guard against a database that has diverged.
 
-Foreign keys are checked explicitly for each entry. SQLite's own check waits for the commit of the whole batch, which
-would make an entry's result depend on its neighbours.
-
 Everything here runs in the connection's thread, inside its transaction.
 
 Rules: apply results, reads before writes, certification.
@@ -14,19 +11,17 @@ Rules: apply results, reads before writes, certification.
 from __future__ import annotations
 
 import enum
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from raftlog.coordinator.messages import RowName
 from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, BaseSchema, ForeignKey, TableSchema
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES
 from raftlog.state_machine.transactions.versions import BaseVersions
 from raftlog.state_machine.transactions.write_set import KeyOrigin
 
-MAX_SUSPECTS: Final = 10_000
 MAX_NAMED: Final = 64  # rows that a conflict names. Where more were read, it names their table instead
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -141,79 +136,3 @@ def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tup
     for name, key in rows:
         found.setdefault(name, []).append(key)
     return found
-
-
-class ForeignKeyCheck(ABC):
-    """Collects the foreign key references that one entry may have broken, and checks them when the entry ends.
-
-    A reference dangles if a child row has its values but no parent row does. It needs checking whenever a child is
-    written or a parent is removed.
-    """
-
-    def __init__(self, cursor: Any, schema: BaseSchema) -> None:
-        self._cursor = cursor
-        self._schema = schema
-        # The references to check, in the order of the changes.
-        self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
-        self._dangled = 0  # how many of them the last drop_valid() has left
-        self._referring: dict[str, list[ForeignKey]] = {}  # a cache for referring_to(), until forget()
-
-    def forget(self) -> None:
-        self._referring.clear()
-
-    def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
-        """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
-        for key in table_schema.foreign_keys:
-            positions = [table_schema.positions[column] for column in key.columns]
-            if changed is None or not set(positions).isdisjoint(changed):
-                self.suspect(key, [image[position] for position in positions])
-
-    def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
-        """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
-        for key in self.referring_to(table_schema.name):
-            positions = [
-                table_schema.positions[column] for column in key.parent_columns if column in table_schema.positions
-            ]
-            if len(positions) != len(key.parent_columns):
-                continue
-            if changed is None or not set(positions).isdisjoint(changed):
-                self.suspect(key, [image[position] for position in positions])
-
-    def referring_to(self, table: str) -> list[ForeignKey]:
-        found = self._referring.get(table)
-        if found is None:
-            found = self._referring[table] = self._schema.referring_to(table)
-        return found
-
-    def suspect(self, key: ForeignKey, values: list[Any]) -> None:
-        if values and None not in values:
-            self._suspects[key, tuple(values)] = None
-
-    def drop_valid(self) -> None:
-        """Bound the memory of a large transaction. A later change that breaks a reference adds it again."""
-        if len(self._suspects) > max(MAX_SUSPECTS, 2 * self._dangled):
-            self._suspects = dict.fromkeys(self._find_dangling())
-            self._dangled = len(self._suspects)
-
-    def dangling(self) -> str:
-        """Describe the first dangling reference, or return "" if there is none."""
-        for key, values in self._find_dangling():
-            to = f"{key.parent}({', '.join(key.parent_columns)})"
-            return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
-        return ""
-
-    @abstractmethod
-    def _find_dangling(self) -> Iterator[tuple[ForeignKey, tuple[Any, ...]]]:
-        """Query the database for the suspected references that dangle."""
-
-
-def related_tables(schema: BaseSchema, tables: Iterable[str]) -> set[str]:
-    """Return the lowercase names of these tables and of all tables linked to them by a foreign key."""
-    written = {name.lower() for name in tables}
-    related = set(written)
-    for name in schema.table_names():
-        for key in schema.referring_to(name):
-            both = {key.table.lower(), key.parent.lower()}
-            if written & both:
-                related |= both
-    return related

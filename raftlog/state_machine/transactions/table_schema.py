@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import InitVar, dataclass, field
-from typing import Any, ClassVar, Final, NamedTuple, Protocol
+from typing import Any, ClassVar, Final, NamedTuple
 
 from raftlog.state_machine.transactions.row_ids import id_at_zero
 
@@ -139,19 +139,3 @@ class Definition(NamedTuple):
 
     rows: str
     rest: str
-
-
-class BaseSchema(Protocol):
-    """The tables of a database, as one connection sees them. Each vendor has a Schema class that provides this."""
-
-    def table(self, name: str) -> TableSchema:
-        """Raises KeyError if the table does not exist."""
-
-    def table_names(self) -> list[str]:
-        """Return the replicated tables, sorted."""
-
-    def referring_to(self, parent: str) -> list[ForeignKey]:
-        """Return the foreign keys that refer to `parent`."""
-
-    def forget(self) -> None:
-        """Clear the cache, because the schema may have changed."""

@@ -14,23 +14,23 @@ from tests.simulation.workload import configure_django
 @mutation("certification-skipped", "a transaction is applied whatever changed since it ran", workload="sql")
 def _certification_skipped() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.apply import base_entry as transaction_entry
-    from raftlog.backends.sqlite3.apply.entry import SqliteEntry
+    from raftlog.backends.sqlite3.apply import entry as transaction_entry
+    from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 
     def old_image(self: Any, table_schema: Any, key: list[Any], before: bytes) -> Any:
         return original(self, table_schema, key, b"")
 
-    original = SqliteEntry._old_image
+    original = TransactionEntry._old_image
     return [
         (transaction_entry, "check_unchanged_since", lambda *arguments: None),
-        (SqliteEntry, "_old_image", old_image),
+        (TransactionEntry, "_old_image", old_image),
     ]
 
 
 @mutation("result-depends-on-batch", "entries are certified by what had changed when their batch began", workload="sql")
 def _result_depends_on_batch() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
+    from raftlog.backends.sqlite3.apply.entry import TransactionEntry
     from raftlog.state_machine import apply
 
     # Of the connection's batch under way: positions at its begin.

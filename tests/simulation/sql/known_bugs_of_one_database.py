@@ -48,7 +48,7 @@ def _read_skips_rows() -> list[Patch]:
 @mutation("keys-not-certified", "drawn keys are accepted whatever the table has got since", workload="sql")
 def _keys_not_certified() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.apply import base_entry as entry
+    from raftlog.backends.sqlite3.apply import entry
 
     return [(entry, "check_keys_in_order", lambda *arguments: None)]
 

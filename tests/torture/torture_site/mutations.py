@@ -11,8 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.backends.sqlite3.apply.base_entry import TransactionEntry
-from raftlog.backends.sqlite3.apply.entry import SqliteEntry
+from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.runtime import clock
 
 
@@ -33,12 +32,12 @@ def skip_certification_of_reads() -> None:
 
 def skip_certification() -> None:
     """Apply every transaction, even after a conflict, and do not compare the hashes of rows."""
-    old_image = SqliteEntry._old_image
+    old_image = TransactionEntry._old_image
 
     def any_image(entry: Any, table_schema: Any, key: Any, before: bytes) -> Any:
         return old_image(entry, table_schema, key, b"")
 
-    SqliteEntry._old_image = any_image  # type: ignore[method-assign]
+    TransactionEntry._old_image = any_image  # type: ignore[method-assign]
     TransactionEntry.certify = lambda entry: None  # type: ignore[method-assign]
 
 

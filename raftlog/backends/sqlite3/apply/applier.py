@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.backends.sqlite3.apply.entry import SqliteEntry
+from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
@@ -35,7 +35,7 @@ _encode = msgspec.msgpack.Encoder().encode
 class TransactionApplier(BaseApplier):
     """The BaseApplier for SQLite."""
 
-    entry_class = SqliteEntry
+    entry_class = TransactionEntry
     schema: Schema
     versions: Versions
 
@@ -133,9 +133,6 @@ class TableRows:
         with closing(self._cursor()) as cursor:
             sizes = accumulate(len(_encode(image)) for image in cursor.execute(table_schema.select()))
             return all(size <= altered.SMALL for size in sizes)
-
-    def keeps_sum(self, table_schema: SQLiteTable) -> bool:
-        return True
 
     def old_rows_may_stay(self, table_schema: SQLiteTable) -> AbstractContextManager[None]:
         return nullcontext()  # SQLite has no constraints that apply to new rows only

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from raftlog.backends.sqlite3.apply.entry import has_row
+from raftlog.backends.sqlite3.apply.references import has_row
 from raftlog.backends.sqlite3.capture.triggers import table_schema_of
 from raftlog.backends.sqlite3.transaction import Transaction, has_large_values
 from raftlog.state_machine.sqlite.schema import SQLiteTable, affinity

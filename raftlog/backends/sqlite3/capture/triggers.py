@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from django.db.utils import IntegrityError, OperationalError
 
-from raftlog.backends.sqlite3.apply.entry import References
+from raftlog.backends.sqlite3.apply.references import References
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.replaced import in_parts, replacing_triggers
 from raftlog.client.exceptions import NotReplicable
@@ -205,7 +205,7 @@ class Capture:
         """Check deferred foreign keys, which SQLite would check only on COMMIT (rule: apply results)."""
         check = References(self._cursor, self.schema)
         for table_schema, old, new in changed_rows(self.sink.changes, self.sink.table_schemas):
-            if not table_schema.foreign_keys and not check.referring_to(table_schema.name):
+            if not table_schema.foreign_keys and not self.schema.referring_to(table_schema.name):
                 continue
             changed = [at for at in range(len(old)) if not is_same(old[at], new[at])] if old and new else None
             if old is not None:

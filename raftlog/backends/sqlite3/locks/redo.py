@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
-from raftlog.backends.sqlite3.apply.entry import constraints_as_conflicts, sums
+from raftlog.backends.sqlite3.apply.entry import constraints_as_conflicts, set_counter, sums
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.triggers import changed_rows
 from raftlog.client.exceptions import UniqueConflict
@@ -37,11 +37,10 @@ def redo(
         for name, stop in [*savepoints, (None, len(changes))]:
             copies.make(schema.virtual_tables)
             for change in changes.between(start, stop):
-                if isinstance(change, Addition):
-                    _add(cursor, schema.table(change.table), change)
-                    continue
-                for sql, parameters in _statements(change, table_schemas):
-                    cursor.execute(sql, parameters)
+                if isinstance(change, tuple):
+                    _write_row(cursor, change, table_schemas)
+                else:
+                    _run_step(cursor, change, schema)
             copies.drop()  # before the savepoint, or rolling back to it would restore them
             if name is not None:
                 cursor.execute(f"SAVEPOINT {quoted(name)}")
@@ -55,26 +54,25 @@ def redo(
             switch_triggers(cursor.connection, on=True)
 
 
-def _add(cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition) -> None:
-    with constraints_as_conflicts(step):
-        for old, changed, values in sums(cursor, table_schema, step):
-            cursor.execute(table_schema.update_by_key(changed), [*values, *table_schema.key_of(old)])
+def _write_row(cursor: sqlite3.Cursor, change: tuple[Any, ...], table_schemas: Mapping[int, SQLiteTable]) -> None:
+    [(table, old, new)] = changed_rows([change], table_schemas)
+    if new is None:
+        cursor.execute(table.delete_by_key(), table.key_of(old))
+    elif old is None:
+        cursor.execute(table.insert(), new)
+    elif changed := columns_to_set(table, change[2]):
+        cursor.execute(table.update_by_key(changed), [*(new[column] for column in changed), *table.key_of(old)])
 
 
-def _statements(change: Captured, table_schemas: Mapping[int, SQLiteTable]) -> Iterator[tuple[str, Sequence[Any]]]:
-    if isinstance(change, SequenceSet):
-        yield "DELETE FROM main.sqlite_sequence WHERE name = ?", (change.table,)
-        if change.value is not None:
-            yield "INSERT INTO main.sqlite_sequence (name, seq) VALUES (?, ?)", (change.table, change.value)
-        return
-    if isinstance(change, VirtualWrite):
-        yield from ((change.sql, parameters) for parameters in change.runs)
-        return
-    assert isinstance(change, tuple), "a schema change was paused: this is a bug in raftlog"
-    for table_schema, old, new in changed_rows([change], table_schemas):
-        if new is None:
-            yield table_schema.delete_by_key(), table_schema.key_of(old)
-        elif old is None:
-            yield table_schema.insert(), new
-        elif changed := columns_to_set(table_schema, change[2]):
-            yield table_schema.update_by_key(changed), [*(new[column] for column in changed), *table_schema.key_of(old)]
+def _run_step(cursor: sqlite3.Cursor, step: Captured, schema: Schema) -> None:
+    if isinstance(step, SequenceSet):
+        set_counter(cursor, step.table, step.value)
+    elif isinstance(step, VirtualWrite):
+        for parameters in step.runs:
+            cursor.execute(step.sql, parameters)
+    else:
+        assert isinstance(step, Addition), "a schema change was paused: this is a bug in raftlog"
+        table = schema.table(step.table)
+        with constraints_as_conflicts(step):
+            for old, changed, values in sums(cursor, table, step):
+                cursor.execute(table.update_by_key(changed), [*values, *table.key_of(old)])

@@ -1,0 +1,102 @@
+"""Checks the foreign keys of one entry or transaction (rule: apply results).
+
+SQLite's own check waits for the commit of the whole batch, which would make an entry's result depend on its neighbours.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.state_machine.transactions.table_schema import ForeignKey, TableSchema, quoted
+
+MAX_SUSPECTS: Final = 10_000
+
+
+class References:
+    """Collects the foreign key references that one entry may have broken, and checks them when the entry ends.
+
+    A reference dangles if a child row has its values but no parent row does. It needs checking whenever a child is
+    written or a parent is removed.
+    """
+
+    def __init__(self, cursor: sqlite3.Cursor, schema: Schema) -> None:
+        self._cursor = cursor
+        self._schema = schema
+        # The references to check, in the order of the changes.
+        self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
+        self._dangled = 0  # how many of them the last drop_valid() has left
+        self._may_be_renamed = False  # whether a schema statement has run
+
+    def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+        """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
+        for key in table_schema.foreign_keys:
+            positions = [table_schema.positions[column] for column in key.columns]
+            if changed is None or not set(positions).isdisjoint(changed):
+                self.suspect(key, [image[position] for position in positions])
+
+    def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+        """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
+        for key in self._schema.referring_to(table_schema.name):
+            positions = [
+                table_schema.positions[column] for column in key.parent_columns if column in table_schema.positions
+            ]
+            if len(positions) != len(key.parent_columns):
+                continue
+            if changed is None or not set(positions).isdisjoint(changed):
+                self.suspect(key, [image[position] for position in positions])
+
+    def suspect(self, key: ForeignKey, values: list[Any]) -> None:
+        if values and None not in values:
+            self._suspects[key, tuple(values)] = None
+
+    def drop_valid(self) -> None:
+        """Bound the memory of a large transaction. A later change that breaks a reference adds it again."""
+        if len(self._suspects) > max(MAX_SUSPECTS, 2 * self._dangled):
+            self._keep_dangling()
+            self._dangled = len(self._suspects)
+
+    def dangling(self) -> str:
+        """Describe the first dangling reference, or return "" if there is none."""
+        for key, values in (suspect for suspect in self._suspects if self._dangles(*suspect)):
+            to = f"{key.parent}({', '.join(key.parent_columns)})"
+            return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
+        return ""
+
+    def before_statement(self) -> None:
+        """Discard the references that are valid, because the next schema statement may rename their tables."""
+        self._keep_dangling()
+        self._may_be_renamed = True
+
+    def _keep_dangling(self) -> None:
+        self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
+
+    def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
+        if self._may_be_renamed:
+            tables = {name.lower() for name in self._schema.table_names()}
+            if not {key.parent.lower(), key.table.lower()} <= tables:
+                return True  # the table was renamed or dropped while the reference dangled
+        cursor = self._cursor
+        return not has_row(cursor, key.parent, key.parent_columns, values) and has_row(
+            cursor, key.table, key.columns, values
+        )
+
+
+def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:
+    """Return whether any row has these values."""
+    where = " AND ".join(f"{quoted(column)} = ?" for column in columns)
+    return bool(cursor.execute(f"SELECT 1 FROM main.{quoted(table)} WHERE {where} LIMIT 1", values).fetchall())
+
+
+def related_tables(schema: Schema, tables: Iterable[str]) -> set[str]:
+    """Return the lowercase names of these tables and of all tables linked to them by a foreign key."""
+    written = {name.lower() for name in tables}
+    related = set(written)
+    for name in schema.table_names():
+        for key in schema.referring_to(name):
+            both = {key.table.lower(), key.parent.lower()}
+            if written & both:
+                related |= both
+    return related
