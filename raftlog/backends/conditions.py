@@ -25,9 +25,7 @@ _COMPOUND: Final = ("UNION", "INTERSECT", "EXCEPT")
 # bulk_create(ignore_conflicts=True), which the add() of a many-to-many relation also uses, in SQLite's placeholders.
 _INSERT_OR_IGNORE: Final = (
     r'INSERT (OR IGNORE )?INTO "(?P<table>\w+)" \((?P<columns>"\w+"(?:, "\w+")*)\) '
-    r"(?:VALUES \(\?(?:, \?|\), \(\?)*\)|SELECT \* FROM UNNEST\("
-    r"(?P<arrays>(?:\(\?\)::(?:bigint|integer|smallint|varchar|text|uuid|boolean)\[\](?:, )?)+)\))"
-    r"(?(1)| ON CONFLICT DO NOTHING) *"
+    r"VALUES \(\?(?:, \?|\), \(\?)*\)(?(1)| ON CONFLICT DO NOTHING) *"
 )
 
 
@@ -62,9 +60,7 @@ class Source(NamedTuple):
 class Query(NamedTuple):
     sources: tuple[Source, ...]  # the first is the table that an UPDATE or DELETE changes
     parameters: int  # how many it takes
-    # The columns of an INSERT that skips duplicates, and whether it has an array for each instead of rows of values.
-    inserts: tuple[str, ...] = ()
-    has_arrays: bool = False
+    inserts: tuple[str, ...] = ()  # the columns of an INSERT that skips duplicates
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,9 +88,9 @@ def analyse(sql: str, placeholder: str) -> Query | None:
         is_in_order = "%%s" not in sql and sql.replace("%%", "").count("%") == parameters
     if not is_in_order:
         return None
-    if insert := re.fullmatch(_INSERT_OR_IGNORE, without_comments(sql, tokens).replace(placeholder, "?")):
+    if insert := re.fullmatch(_INSERT_OR_IGNORE, without_comments(sql, tokens)):
         columns = tuple(insert["columns"][1:-1].split('", "'))
-        return Query((Source(insert["table"], ()),), parameters, columns, bool(insert["arrays"]))
+        return Query((Source(insert["table"], ()),), parameters, columns)
     parser = _Parser()
     try:
         parser.statement(_nested(tokens, placeholder))

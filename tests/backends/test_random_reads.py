@@ -17,7 +17,6 @@ from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.models import Case, Count, Exists, F, FilteredRelation, Max, OuterRef, Q, Subquery, When
 
 from raftlog.backends import conditions
-from raftlog.backends.sqlite3.capture import read_set
 from raftlog.backends.sqlite3.sql import lookups
 from raftlog.state_machine.sqlite import schema
 from raftlog.state_machine.transactions.versions import WrittenValues
@@ -276,7 +275,7 @@ MISTAKES = {
     "an outer join limits its left side": (conditions, "_joins", _all_joins_inner),
     "OR has one branch": (conditions, "Either", _first_branch),
     "a join is followed from one row": (lookups._Execution, "_select", _first_row),
-    "parameters have any type": (read_set._KeyFinder, "is_exact", lambda *_: True),
+    "parameters have any type": (lookups, "are_exact", lambda *_: True),
     "collations are ignored": (schema.Schema, "_load", _without_collations),
 }
 

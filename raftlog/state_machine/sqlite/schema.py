@@ -128,7 +128,7 @@ class Schema:
         # Table -> has_plain_references().
         self._plain: dict[str, bool] = {}
         # These are None until they are read.
-        self._stored: dict[str, tuple[str, str]] | None = None  # see _find()
+        self._stored: dict[str, tuple[str, str]] | None = None  # see _declaration()
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
         self._virtual_tables: VirtualTables | None = None
@@ -172,6 +172,13 @@ class Schema:
             table_schema = self._table_schemas[name] = self._load(name)
         return table_schema
 
+    def find(self, name: str) -> SQLiteTable | None:
+        """Return None for a view or a missing or unsupported table. A write to it raises the actual error."""
+        try:
+            return self.table(name)
+        except (KeyError, UnsupportedTable):
+            return None
+
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
         rows = self._rows("SELECT name FROM main.sqlite_master WHERE type = 'table' ORDER BY name")
@@ -202,11 +209,7 @@ class Schema:
 
     def supported_tables(self) -> list[SQLiteTable]:
         """Return the tables that can be replicated, sorted by name."""
-        found = []
-        for name in self.table_names():
-            with contextlib.suppress(UnsupportedTable):  # a write to it raises this error
-                found.append(self.table(name))
-        return found
+        return list(filter(None, map(self.find, self.table_names())))
 
     def definitions(self) -> dict[str, Definition]:
         """Map each table to the SQL and root pages of the table itself, and of its indexes and triggers."""
@@ -354,10 +357,10 @@ class Schema:
 
     def definition(self, name: str) -> str:
         """Return the table's CREATE statement, or "" if the table does not exist."""
-        spelled, sql = self._find(name)
+        spelled, sql = self._declaration(name)
         return sql if spelled == name else ""
 
-    def _find(self, name: str) -> tuple[str, str]:
+    def _declaration(self, name: str) -> tuple[str, str]:
         """Return a table's declared name and its CREATE statement. Like SQLite, this ignores the case of ASCII."""
         sql = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table'"
         if self._is_fixed:  # sqlite_master has no index, so a search for each table would take quadratic time
@@ -397,4 +400,4 @@ class Schema:
             to = [row[1] for row in sorted((row for row in info if row[5]), key=lambda row: row[5])]
         else:
             to = [spelled.get(column.lower(), column) for column in columns if column is not None]
-        return self._find(parent)[0], tuple(to)
+        return self._declaration(parent)[0], tuple(to)

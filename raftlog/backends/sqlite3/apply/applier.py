@@ -22,7 +22,7 @@ from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import sum_of
-from raftlog.state_machine.transactions.table_schema import UnsupportedTable, quoted
+from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import WriteSet
 
 _UNIQUE_ERRORS: Final = frozenset(
@@ -118,10 +118,7 @@ class TableRows:
         return cursor
 
     def table_schema_of(self, name: str) -> SQLiteTable | None:
-        try:
-            return self._schema.table(name)
-        except (KeyError, UnsupportedTable):  # a write to it raises this error
-            return None
+        return self._schema.find(name)
 
     def images(self, table_schema: SQLiteTable, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
         order = (
@@ -163,8 +160,5 @@ class TableRows:
 
 def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:
     """Compute the fingerprint of every replicable table from its rows."""
-    cursor = connection.cursor(sqlite3.Cursor)
-    cursor.row_factory = None
-    return {
-        table_schema.name: sum_of(cursor.execute(table_schema.select())) for table_schema in schema.supported_tables()
-    }
+    rows = TableRows(connection, schema)
+    return {table_schema.name: sum_of(rows.images(table_schema)) for table_schema in schema.supported_tables()}

@@ -18,7 +18,6 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.sqlite3.apply.references import has_row
-from raftlog.backends.sqlite3.capture.triggers import table_schema_of
 from raftlog.backends.sqlite3.transaction import Transaction, has_large_values
 from raftlog.state_machine.sqlite.schema import SQLiteTable, affinity
 from raftlog.state_machine.transactions.certify import ApplyStatus
@@ -180,7 +179,7 @@ class FastInsert:
         Tables with expressions are excluded too, because an error in an expression would stop apply on every host.
         """
         schema = self._transaction.capture.schema
-        table_schema = table_schema_of(schema, table)
+        table_schema = schema.find(table)
         definition, unique = schema.definition(table), schema.unique_indexes(table)
         declared, required = schema.declared_types(table), schema.required(table)
         if (

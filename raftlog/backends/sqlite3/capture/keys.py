@@ -12,7 +12,6 @@ from typing import Final
 
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.entry import counter_of, first_free_key
-from raftlog.backends.sqlite3.capture.triggers import table_schema_of
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.coordinator.messages import KeyRequest
 from raftlog.state_machine.transactions.certify import check_keys_in_order
@@ -44,7 +43,7 @@ class TransactionKeys:
         # Read the index first, so that any change of the counter that is missed here has a higher one.
         base = applier.applied_index
         applier.schema.refresh()
-        table_schema = table_schema_of(applier.schema, table)
+        table_schema = applier.schema.find(table)
         if table_schema is None or not table_schema.autoincrement:
             return None
         counter = first_free_key(applier.cursor, table_schema) - 1
@@ -76,7 +75,7 @@ class TransactionKeys:
         lowest: dict[str, int] = {}  # of the allocated keys in use
         for step in builder.all_steps():
             if type(step) is Inserts and (name := builder.tables[step.table][0]):
-                table_schema = table_schema_of(self._applier.schema, name)
+                table_schema = self._applier.schema.find(name)
                 if table_schema is not None and table_schema.autoincrement:
                     position = table_schema.positions[table_schema.autoincrement]
                     keys = {row[position] for row in step.rows}

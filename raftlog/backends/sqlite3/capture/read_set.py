@@ -11,41 +11,19 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.backends.sqlite3.capture.triggers import changed_rows, table_schema_of
-from raftlog.backends.sqlite3.sql.lookups import MAX_FOLLOWED, Found, KeyFinder
+from raftlog.backends.sqlite3.capture.triggers import changed_rows
+from raftlog.backends.sqlite3.sql.lookups import Found, find_keys
 from raftlog.backends.sqlite3.sql.statements import EVERYTHING, StatementInfo
 from raftlog.backends.statements import StatementKind
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
-from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
+from raftlog.state_machine.transactions.table_schema import is_replicated
 from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.state_machine.transactions.write_set import Captured
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
 _KEPT: Final = 512
 MAX_PACKED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
-
-
-class _KeyFinder(KeyFinder):
-    placeholder = "?"
-
-    def __init__(self, schema: Schema, cursor: sqlite3.Cursor) -> None:
-        self._schema = schema
-        self._cursor = cursor
-
-    def table(self, name: str) -> SQLiteTable | None:
-        return table_schema_of(self._schema, name) if is_replicated(name) else None
-
-    def is_exact(self, value: Any, kind: type) -> bool:
-        return type(value) is kind
-
-    def stored(self, value: Any) -> Any:
-        return value
-
-    def select(self, table_schema: SQLiteTable, column: str, where: str, parameters: list[Any]) -> list[Any]:
-        # The plus sign hides the declared type from the converters of the sqlite3 module.
-        sql = f"SELECT +{quoted(column)} FROM main.{quoted(table_schema.name)} WHERE {where} LIMIT {MAX_FOLLOWED + 1}"
-        return [value for (value,) in self._cursor.execute(sql, parameters)]
 
 
 @dataclass
@@ -90,7 +68,7 @@ class ReadSet:
 
     def __init__(self, schema: Schema, cursor: sqlite3.Cursor, internal: AbstractContextManager[None]) -> None:
         self._schema = schema
-        self._finder = _KeyFinder(schema, cursor)
+        self._cursor = cursor
         self._internal = internal
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         # Executions not yet analysed: (statement, parameters, whether it is a target, whether it locks).
@@ -141,7 +119,7 @@ class ReadSet:
         This leaves out what its triggers and foreign key actions read.
         """
         with self._internal:
-            return self._finder.find(info.sql, parameters, follows_joins=follows_joins and info.joins)
+            return find_keys(self._schema, self._cursor, info.sql, parameters, follows_joins and info.joins)
 
     def _analyse(self, *, follows_joins: bool) -> None:
         with self._internal:
@@ -171,7 +149,7 @@ class ReadSet:
 
     def _depends_on_all_rows(self, info: StatementInfo, parameters: Any, name: str) -> bool:
         """Return whether writing to this table counts as reading it, although SQLite reports no read."""
-        table_schema = table_schema_of(self._schema, name)
+        table_schema = self._schema.find(name)
         if table_schema is None:
             return False
         if table_schema.resolves:  # apply would silently drop a row if another entry took its unique value

@@ -36,14 +36,6 @@ class ManyRows(Exception):
     """Stops a statement that has reached RowSink.rows_left."""
 
 
-def table_schema_of(schema: Schema, table: str) -> SQLiteTable | None:
-    """Return None for a view or a missing or unsupported table. The statement itself will raise any error."""
-    try:
-        return schema.table(table)
-    except (KeyError, UnsupportedTable):
-        return None
-
-
 def trigger_statements(number: int, table_schema: SQLiteTable) -> Iterator[str]:
     """Yield the CREATE statements for a table's triggers. `number` identifies the table to the SQL functions."""
     table = quoted(table_schema.name)

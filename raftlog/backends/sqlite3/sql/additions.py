@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from raftlog.backends.sqlite3.capture.triggers import Capture, changed_rows, table_schema_of
+from raftlog.backends.sqlite3.capture.triggers import Capture, changed_rows
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.tokens import TokenKind, sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated
@@ -137,7 +137,7 @@ class Additions:
         self.tables: set[str] = set()  # those that the open transaction has added to
 
     def columns(self, name: str) -> Columns:
-        if not is_replicated(name) or (table := table_schema_of(self._capture.schema, name)) is None:
+        if not is_replicated(name) or (table := self._capture.schema.find(name)) is None:
             return Columns()
         if name not in self._known or self._known[name][0] is not table:  # the schema has been read again
             self._known[name] = table, _columns_of(self._capture.schema, table)

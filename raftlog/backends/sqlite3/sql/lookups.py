@@ -10,15 +10,16 @@ Everything here runs in the connection's thread. Rule: reads by condition.
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterator, Sequence
+import sqlite3
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import product
 from math import prod
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftlog.backends.conditions import Column, Equal, Query, Terms, analyse
+from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.row_ids import Key
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Lookup, TableSchema, quoted
+from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Lookup, TableSchema, is_replicated, quoted
 
 MAX_FOLLOWED: Final = 100  # a join is followed from at most this many rows
 MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to
@@ -48,49 +49,33 @@ class Selection(NamedTuple):
 Cover = list[Selection]  # together they contain all rows of a source that matter
 
 
-class KeyFinder(ABC):
-    """Each backend has a subclass that provides its tables and runs the queries."""
+def find_keys(schema: Schema, cursor: sqlite3.Cursor, sql: str, parameters: Any, follows_joins: bool) -> Found | None:
+    """Return None if the statement cannot be analysed.
 
-    placeholder: ClassVar[str]
+    Pass `follows_joins` only if the transaction has neither made nor undone changes since the statement began.
+    """
+    query = analyse(sql, "?") if isinstance(parameters, (list, tuple)) else None
+    if query is None or query.parameters != len(parameters):
+        return None
+    tables = [schema.find(source.table) if is_replicated(source.table) else None for source in query.sources]
+    if None in tables:
+        return None
+    execution = _Execution(cursor, query, tables, parameters, follows_joins)
+    return execution.duplicates(query) if query.inserts else execution.found()
 
-    @abstractmethod
-    def table(self, name: str) -> TableSchema | None:
-        """Return None unless reading `name` reads just the rows of this one table."""
 
-    @abstractmethod
-    def is_exact(self, value: Any, kind: type) -> bool:
-        """Return whether, in a column of this kind (TableSchema.comparable), `value` only matches stored(value)."""
-
-    @abstractmethod
-    def stored(self, value: Any) -> Any:
-        """Return a value as row images have it."""
-
-    @abstractmethod
-    def select(self, table_schema: Any, column: str, where: str, parameters: list[Any]) -> list[Any]:
-        """Return a column of up to MAX_FOLLOWED + 1 rows."""
-
-    def find(self, sql: str, parameters: Any, *, follows_joins: bool) -> Found | None:
-        """Return None if the statement cannot be analysed.
-
-        Pass `follows_joins` only if the transaction has neither made nor undone changes since the statement began.
-        """
-        query = analyse(sql, self.placeholder) if isinstance(parameters, (list, tuple)) else None
-        if query is None or query.parameters != len(parameters):
-            return None
-        tables = [self.table(source.table) for source in query.sources]
-        if None in tables:
-            return None
-        execution = _Execution(self, query, tables, parameters, follows_joins)
-        return execution.duplicates(query) if query.inserts else execution.found()
+def are_exact(values: Iterable[Any], kind: type) -> bool:
+    """Return whether each value matches only itself in a column of this kind. SQLite converts values of other types."""
+    return all(type(value) is kind for value in values)
 
 
 class _Execution:
     """One statement with its parameters. Each source may only be limited by those before it, so there is no cycle."""
 
     def __init__(
-        self, finder: KeyFinder, query: Query, tables: list[Any], parameters: Sequence[Any], follows_joins: bool
+        self, cursor: sqlite3.Cursor, query: Query, tables: list[Any], parameters: Sequence[Any], follows_joins: bool
     ) -> None:
-        self._finder = finder
+        self._cursor = cursor
         self._sources = query.sources
         self._tables: list[TableSchema] = tables
         self._parameters = parameters
@@ -110,15 +95,14 @@ class _Execution:
     def duplicates(self, query: Query) -> Found | None:
         """An INSERT that skips duplicates reads the rows that have one of its unique values."""
         table_schema, width, given = self._tables[0], len(query.inserts), self._parameters
-        if not table_schema.unique_lookups or (query.has_arrays and any(type(each) is not list for each in given)):
+        if not table_schema.unique_lookups:
             return None
-        columns = given if query.has_arrays else [given[start::width] for start in range(width)]
-        by_name = dict(zip(query.inserts, columns, strict=False))
+        by_name = {name: given[start::width] for start, name in enumerate(query.inserts)}
         cover: Cover = []
         for lookup in table_schema.unique_lookups:
             for name in lookup.columns:
                 kind = table_schema.comparable[name]
-                if not all(self._finder.is_exact(value, kind) for value in by_name.get(name, [None])):
+                if not are_exact(by_name.get(name, [None]), kind):
                     return None
             rows = zip(*(by_name[name] for name in lookup.columns), strict=False)
             cover += [Selection(lookup, [[value] for value in row]) for row in rows]
@@ -161,14 +145,14 @@ class _Execution:
             return None
         if isinstance(to, range):
             values = self._parameters[to.start : to.stop]
-            return values if all(self._finder.is_exact(value, kind) for value in values) else None
+            return values if are_exact(values, kind) else None
         if to.source not in self._covers or self._tables[to.source].comparable.get(to.name) is not kind:
             return None
         if to not in self._values:
             cover = self._covers[to.source]
             rows = self._select(to.source, to.name, cover) if cover and self._follows_joins else None
             present = [value for value in rows or () if value is not None]
-            is_usable = rows is not None and all(self._finder.is_exact(value, kind) for value in present)
+            is_usable = rows is not None and are_exact(present, kind)
             self._values[to] = dict.fromkeys(present).keys() if is_usable else None
         return self._values[to]
 
@@ -195,12 +179,14 @@ class _Execution:
             return None if cover else []
         where = " OR ".join(
             " AND ".join(
-                f"{quoted(name)} IN ({', '.join([self._finder.placeholder] * len(values))})"
+                f"{quoted(name)} IN ({', '.join('?' * len(values))})"
                 for name, values in zip(selection.lookup.columns, selection.values, strict=True)
             )
             for selection in cover
         )
-        rows = self._finder.select(self._tables[source], column, where, parameters)
+        # The plus sign hides the declared type from the converters of the sqlite3 module.
+        sql = f"SELECT +{quoted(column)} FROM main.{quoted(self._tables[source].name)} WHERE {where}"
+        rows = [value for (value,) in self._cursor.execute(f"{sql} LIMIT {MAX_FOLLOWED + 1}", parameters)]
         return rows if len(rows) <= MAX_FOLLOWED else None
 
     def _add(self, found: Found, table_schema: TableSchema, cover: Cover | None) -> None:
@@ -212,7 +198,7 @@ class _Execution:
                 found.rows[name, MANY_VALUES] = table_schema
                 found.by_value.add(name)
             for combination in product(*values):
-                found.rows[name, (*lookup.prefix, *map(self._finder.stored, combination))] = table_schema
+                found.rows[name, (*lookup.prefix, *combination)] = table_schema
 
 
 def _is_unique(cover: Cover) -> bool:

@@ -10,13 +10,12 @@ import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
-from functools import cache, partial
+from functools import cache
 from typing import Any, Final, NamedTuple
 
 from django.db.backends.sqlite3._functions import register
 
 from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
-from raftlog.backends.sqlite3.capture.triggers import table_schema_of
 from raftlog.backends.sqlite3.capture.virtual_tables import as_stored
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
@@ -40,7 +39,7 @@ class Program(NamedTuple):
 def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> Replay | None:
     """Return the statement as a step without its proof, or None if its rows must be replicated instead."""
     words = Words(sqlite_tokens(sql))
-    target, find = table_schema_of(schema, table), partial(table_schema_of, schema)
+    target, find = schema.find(table), schema.find
     columns = proved_columns(words, target, find) if target is not None and not target.resolves else None
     if target is None or columns is None:
         return None
@@ -68,10 +67,10 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
 
 def copies_only(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> bool:
     """Return whether an INSERT … SELECT of a schema editor gives the same rows on each host."""
-    words, target = Words(sqlite_tokens(sql)), table_schema_of(schema, table)
+    words, target = Words(sqlite_tokens(sql)), schema.find(table)
     return (
         target is not None
-        and proved_columns(words, target, partial(table_schema_of, schema)) is not None
+        and proved_columns(words, target, schema.find) is not None
         and not _may_generate_keys(words, target, schema)
         and _program_of(cursor, sql, parameters) is not None
     )
@@ -141,7 +140,7 @@ def _source_of(words: Words, schema: Schema) -> SQLiteTable | None:
     at = next((position for position in words.at_top() if words[position] == "FROM"), None)
     if at is None or (at + 2 < len(words) and words[at + 2] not in ("WHERE", "ORDER", ";")):
         return None
-    return table_schema_of(schema, name_at(words, at + 1))
+    return schema.find(name_at(words, at + 1))
 
 
 def _may_generate_keys(words: Words, target: SQLiteTable, schema: Schema) -> bool:
