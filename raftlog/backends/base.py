@@ -116,13 +116,6 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         self.ensure_connection()
         return self.apply_port_class(self.local_transaction)
 
-    def automatic_keys(self, table: str, count: int) -> list[int] | None:
-        """Return primary keys for rows that are about to be inserted, or None to let the database assign them."""
-        self.ensure_connection()
-        with self.wrap_database_errors:
-            keys: list[int] | None = self.local_transaction.automatic_keys(table, count)
-        return keys
-
 
 @cache
 def max_transaction_bytes() -> int:

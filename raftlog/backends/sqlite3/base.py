@@ -194,6 +194,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def table_reader(self) -> TableReader:
         return TableReader(self.alias, Path(self._path))
 
+    def automatic_keys(self, table: str, count: int) -> list[int] | None:
+        """Return primary keys for rows that are about to be inserted, or None to let the database assign them."""
+        self.ensure_connection()
+        with self.wrap_database_errors:
+            return self.local_transaction.automatic_keys(table, count)
+
     def rule_out_conflicts(self) -> None:
         if self.connection is not None:
             self.local_transaction.take_write_lock()

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import sqlite3
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,7 @@ from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompile
 from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
-from raftlog.backends.overrides import InsertsWithKeys, LockingSchemaEditor, OwnTablesHidden
+from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
 from raftlog.backends.sqlite3.capture.fast_insert import PlainInsert
 from raftlog.client import effects
 
@@ -127,9 +127,11 @@ class SQLCompiler(compiler.SQLCompiler):
             return super().execute_sql(*arguments, **keywords)
 
 
-class SQLInsertCompiler(InsertsWithKeys):
-    """Announces simple INSERTs in autocommit mode to the fast path."""
+class SQLInsertCompiler(compiler.SQLInsertCompiler):
+    """Fills in the keys that SQLite cannot assign (rule: keys in order), and announces INSERTs to the fast path."""
 
+    connection: Any
+    _keys: Iterator[int] | None = None  # the keys not yet assigned to a row; None outside as_sql()
     _is_simple = False  # during execute_sql(): the query returns at most its keys, and has no ON CONFLICT
     _columns: list[str] | None = None  # None unless every value is a plain parameter
 
@@ -149,13 +151,33 @@ class SQLInsertCompiler(InsertsWithKeys):
             self._is_simple = False
 
     def as_sql(self) -> Any:  # type: ignore[override]  # as Django's own
-        statements = super().as_sql()
+        statements = self._sql_with_keys()
         if self._is_simple and self._columns is not None and len(statements) == 1:
             query: Any = self.query
             sql = statements[0][0].replace("%s", "?")
             insert = PlainInsert(sql, query.get_meta().db_table, self._columns, len(query.objs))
             self.connection.connection.interceptor.fast_insert.announced = insert
         return statements
+
+    def _sql_with_keys(self) -> Any:
+        """Temporarily add the primary key to the query's fields. pre_save_val() supplies its values."""
+        query: Any = self.query
+        field = query.get_meta().auto_field
+        names_keys = field is None or field in query.fields or query.raw
+        keys = None if names_keys else self.connection.automatic_keys(query.get_meta().db_table, len(query.objs))
+        if keys is None:
+            return super().as_sql()
+        fields, self._keys = query.fields, iter(keys)
+        query.fields = [field, *fields]
+        try:
+            return super().as_sql()
+        finally:
+            query.fields, self._keys = fields, None
+
+    def pre_save_val(self, field: Any, obj: Any) -> Any:
+        if self._keys is not None and field is self.query.get_meta().auto_field:
+            return next(self._keys)
+        return super().pre_save_val(field, obj)
 
     def assemble_as_sql(self, fields: Any, value_rows: Any) -> Any:
         placeholder_rows, parameter_rows = super().assemble_as_sql(fields, value_rows)
