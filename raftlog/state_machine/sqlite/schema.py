@@ -41,59 +41,36 @@ FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the tabl
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SQLiteTable(TableSchema):
-    """A TableSchema with SQLite's statements for its rows."""
+    """A TableSchema with SQLite's statements for its rows. It is immutable, so their texts are cached."""
 
     # An INTEGER PRIMARY KEY without AUTOINCREMENT, in lower case, or "". SQLite continues from its highest value.
     rowid_key: str = field(default="", kw_only=True)
 
+    @lru_cache(maxsize=1024)  # noqa: B019
     def select(self) -> str:
         """Return a query for all rows, in the form in which they are hashed."""
-        return _select(self.name, self.columns)
+        # The plus makes each column an expression, so that detect_types converters leave it unchanged.
+        selected = ", ".join(f"+{quoted(column)} AS c{number}" for number, column in enumerate(self.columns))
+        return f"SELECT {selected} FROM main.{quoted(self.name)}"
 
     def select_by_key(self) -> str:
-        return _select_by_key(self.name, self.columns, self.key)
+        return f"{self.select()} WHERE {self._parameters(self.key, ' AND ')}"
 
+    @lru_cache(maxsize=1024)  # noqa: B019
     def insert(self) -> str:
-        return _insert(self.name, self.columns)
+        listed = ", ".join(map(quoted, self.columns))
+        return f"INSERT INTO main.{quoted(self.name)} ({listed}) VALUES ({', '.join('?' * len(self.columns))})"
 
     def delete_by_key(self) -> str:
-        return _delete_by_key(self.name, self.columns, self.key)
+        return f"DELETE FROM main.{quoted(self.name)} WHERE {self._equalities(self.key, ' AND ')}"
 
     def update_by_key(self, changed: Sequence[int]) -> str:
-        return _update_by_key(self.name, self.columns, self.key, tuple(changed))
+        assignments = self._equalities(tuple(changed), ", ")
+        return f"UPDATE main.{quoted(self.name)} SET {assignments} WHERE {self._equalities(self.key, ' AND ')}"
 
-
-@lru_cache(maxsize=1024)
-def _select(name: str, columns: tuple[str, ...]) -> str:
-    # The plus makes each column an expression, so that detect_types converters leave it unchanged.
-    selected = ", ".join(f"+{quoted(column)} AS c{number}" for number, column in enumerate(columns))
-    return f"SELECT {selected} FROM main.{quoted(name)}"
-
-
-@lru_cache(maxsize=1024)
-def _select_by_key(name: str, columns: tuple[str, ...], key: tuple[int, ...]) -> str:
-    return f"{_select(name, columns)} WHERE {_where(columns, key)}"
-
-
-@lru_cache(maxsize=1024)
-def _delete_by_key(name: str, columns: tuple[str, ...], key: tuple[int, ...]) -> str:
-    return f"DELETE FROM main.{quoted(name)} WHERE {_where(columns, key)}"
-
-
-@lru_cache(maxsize=1024)
-def _update_by_key(name: str, columns: tuple[str, ...], key: tuple[int, ...], changed: tuple[int, ...]) -> str:
-    assignments = ", ".join(f"{quoted(columns[position])} = ?" for position in changed)
-    return f"UPDATE main.{quoted(name)} SET {assignments} WHERE {_where(columns, key)}"
-
-
-def _where(columns: tuple[str, ...], key: tuple[int, ...]) -> str:
-    return " AND ".join(f"{quoted(columns[position])} = ?" for position in key)
-
-
-@lru_cache(maxsize=1024)
-def _insert(name: str, columns: tuple[str, ...]) -> str:
-    listed = ", ".join(map(quoted, columns))
-    return f"INSERT INTO main.{quoted(name)} ({listed}) VALUES ({', '.join('?' * len(columns))})"
+    @lru_cache(maxsize=1024)  # noqa: B019
+    def _equalities(self, positions: tuple[int, ...], separator: str) -> str:
+        return separator.join(f"{quoted(self.columns[position])} = ?" for position in positions)
 
 
 def affinity(declared: str) -> str:
