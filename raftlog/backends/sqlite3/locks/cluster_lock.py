@@ -84,11 +84,7 @@ class TransactionWriteLock:
 
     def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
         timeout = max(self._timeout(), SCHEMA_LOCK_TIMEOUT if is_schema_lock else 0.0)
-        with forks.using_node:
-            held = self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock)
-            if held is not None:
-                forks.using_node.__enter__()  # until release_lock()
-        return held
+        return acquire_lock(lambda: self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock))
 
     def check(self) -> None:
         """Raise WriteLockLost if the lock has been lost."""
@@ -110,6 +106,14 @@ class TransactionWriteLock:
     def unlock_schema(self) -> None:
         held, self._schema_lock, self.has_schema_lock = self._schema_lock, None, False
         release_lock(held)
+
+
+def acquire_lock(request: Callable[[], HeldWriteLock | None]) -> HeldWriteLock | None:
+    """A fork stops a node that runs in this process, which would lose the lock, so it waits until release_lock()."""
+    with forks.using_node:
+        if (held := request()) is not None:
+            forks.using_node.__enter__()
+    return held
 
 
 def release_lock(held: HeldWriteLock | None) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from raftlog.backends.sqlite3.locks.cluster_lock import release_lock
+from raftlog.backends.sqlite3.locks.cluster_lock import acquire_lock, release_lock
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
@@ -19,7 +19,7 @@ from raftlog.client import effects
 from raftlog.client.contention import ANY_TABLE, Contention, is_contested
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.coordinator.messages import RowName
-from raftlog.runtime import clock, forks
+from raftlog.runtime import clock
 from raftlog.state_machine.transactions.row_ids import ids_of
 
 if TYPE_CHECKING:
@@ -86,18 +86,12 @@ class RowLocks:
         if transaction.state is State.WRITING:  # this host must be able to apply the previous holder's entry
             transaction.pausing.pause()
         self._was_asked, asked_at = True, clock.monotonic()
-        self.held = transaction.lock.outside(self._ask, tuple(contention.rows.items()), transaction.lock_timeout())
+        rows, timeout = tuple(contention.rows.items()), transaction.lock_timeout()
+        self.held = transaction.lock.outside(acquire_lock, lambda: transaction.log.lock_rows(self, rows, timeout))
         if self.held is not None and self.held.is_fresh and transaction.state is State.BEGUN:
             transaction.read_ahead()
             transaction.freshness.confirmed(asked_at)
         return True
-
-    def _ask(self, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
-        with forks.using_node:
-            held: HeldWriteLock | None = self._transaction.log.lock_rows(self, rows, timeout)
-            if held is not None:
-                forks.using_node.__enter__()  # until release_lock()
-        return held
 
     def conflicted(self, rows: Collection[RowName]) -> None:
         """Record the rows on which the transaction has conflicted, before it is reset."""
