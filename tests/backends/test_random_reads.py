@@ -267,7 +267,7 @@ def _first_row(self, *arguments, select=lookups._Execution._select):
 def _without_collations(self, name, load=schema.Schema._load):
     table = load(self, name)
     comparable = table.comparable | ({"word": str} if "word" in table.positions else {})
-    return replace(table, comparable=comparable, indexes=[(tuple(each), False) for each in self.index_columns(name)])
+    return replace(table, comparable=comparable, indexes=[(each.columns, False) for each in self.indexes(name)])
 
 
 MISTAKES = {

@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -37,6 +37,26 @@ _RESOLVES: Final = re.compile(r"\bON\s+CONFLICT\s+(IGNORE|REPLACE)\b", re.IGNORE
 
 
 FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the table from the application."
+
+
+class Index(NamedTuple):
+    """One index of a table, including those that SQLite creates for constraints."""
+
+    name: str
+    columns: tuple[str, ...]  # "" stands for an expression
+    collations: tuple[str, ...]
+    is_unique: bool
+    is_partial: bool
+    is_key: bool  # it enforces the primary key. A key that is the rowid has no index
+
+    @property
+    def is_computed(self) -> bool:
+        return self.is_partial or "" in self.columns
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it has every row, and compares the stored values byte by byte."""
+        return not self.is_partial and all(collation.upper() == "BINARY" for collation in self.collations)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -89,6 +109,14 @@ def _comparable_type(declared: str, sql: str) -> type | None:
     # Under a collation, two different strings may compare equal.
     found = {"INTEGER": int, "TEXT": str}.get(affinity(declared))
     return None if found is str and re.search(r"\bCOLLATE\b", sql, re.IGNORECASE) else found
+
+
+def _unique_positions(indexes: list[Index], positions: dict[str, int], key: tuple[int, ...]) -> frozenset[int]:
+    """See TableSchema.unique. A generated column has no position, so it counts as an expression."""
+    unique = [index for index in indexes if index.is_unique]
+    if any(index.is_partial or not positions.keys() >= set(index.columns) for index in unique):
+        return frozenset(positions.values())
+    return frozenset(key).union(positions[column] for index in unique for column in index.columns)
 
 
 class Schema:
@@ -231,9 +259,11 @@ class Schema:
         columns = tuple(row[1] for row in stored)
         in_key = sorted((row[5], position) for position, row in enumerate(stored) if row[5])
         key = tuple(position for _, position in in_key)
+        indexes = self.indexes(name)
+        has_index_of_key = any(index.is_key for index in indexes)
         # In a rowid table, SQLite allows NULL as a primary key, even in several rows. A key that is the rowid or is NOT
         # NULL is safe.
-        if any(not stored[position][3] for position in key) and self._has_index_of_key(name):
+        if any(not stored[position][3] for position in key) and has_index_of_key:
             key = ()
         hidden_key = not key
         if hidden_key:
@@ -241,35 +271,32 @@ class Schema:
             key = (0,)
         positions = {column: position for position, column in enumerate(columns)}
         autoincrement = columns[key[0]] if re.search(r"\bAUTOINCREMENT\b", sql, re.IGNORECASE) else ""
-        is_rowid = not (autoincrement or hidden_key or self._has_index_of_key(name))
-        foreign_keys = self.foreign_keys(name)
+        is_rowid = not (autoincrement or hidden_key or has_index_of_key)
         described = [name, list(columns), [row[2] for row in stored], list(key)]
         return SQLiteTable(
             name=name,
             columns=columns,
             key=key,
             hidden_key=hidden_key,
-            unique=self._unique_positions(name, positions, key),
-            foreign_keys=tuple(foreign_keys),
+            unique=_unique_positions(indexes, positions, key),
+            foreign_keys=tuple(self.foreign_keys(name)),
             autoincrement=autoincrement,
             comparable={row[1]: kind for row in stored if (kind := _comparable_type(row[2], sql))},
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
-            indexes=self._indexes(name),
+            indexes=[(index.columns if index.is_plain else ("",), index.is_unique) for index in indexes],
             watched=self.virtual_tables.watched(name, columns),
             resolves=bool(_RESOLVES.search(sql)),
             rowid_key=columns[key[0]].lower() if is_rowid else "",
         )
 
-    def _has_index_of_key(self, name: str) -> bool:
-        """Whether the key has an index of its own. A key that is the rowid has none."""
-        return any(origin == "pk" for _, _, _, origin, _ in self._rows(f"PRAGMA main.index_list({quoted(name)})"))
-
-    def _indexes(self, name: str) -> Iterator[tuple[tuple[str, ...], bool]]:
-        for _, index, is_unique, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
+    def indexes(self, name: str) -> list[Index]:
+        found = []
+        for _, index, is_unique, origin, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
             parts = [row for row in self._rows(f"PRAGMA main.index_xinfo({quoted(index)})") if row[5]]
-            is_plain = not is_partial and all(row[4].upper() == "BINARY" for row in parts)
-            yield tuple((is_plain and row[2]) or "" for row in parts), bool(is_unique)
+            columns, collations = tuple(row[2] or "" for row in parts), tuple(row[4] for row in parts)
+            found.append(Index(index, columns, collations, bool(is_unique), bool(is_partial), origin == "pk"))
+        return found
 
     def _check_supported(self, name: str, sql: str) -> None:
         if name in self.virtual_tables:
@@ -297,39 +324,6 @@ class Schema:
                 return candidate
         raise UnsupportedTable(
             f"table {name!r} has no primary key and its columns hide its rowid. Give it a primary key."
-        )
-
-    def _unique_positions(self, name: str, positions: dict[str, int], key: tuple[int, ...]) -> frozenset[int]:
-        unique = set(key)
-        for columns, _ in self.unique_indexes(name):
-            if not positions.keys() >= set(columns):
-                return frozenset(positions.values())
-            unique.update(positions[column] for column in columns)
-        return frozenset(unique)
-
-    def unique_indexes(self, name: str) -> list[tuple[tuple[str, ...], bool]]:
-        """Return the columns of each unique index, and whether it compares values byte by byte.
-
-        An expression, or the condition of a partial index, is represented by "".
-        """
-        found = []
-        for _, index, is_unique, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
-            if is_unique:
-                parts = [row for row in self._rows(f"PRAGMA main.index_xinfo({quoted(index)})") if row[5]]
-                columns = tuple(row[2] or "" for row in parts) + ("",) * is_partial
-                found.append((columns, all(row[4] == "BINARY" for row in parts)))
-        return found
-
-    def index_columns(self, name: str) -> list[list[str]]:
-        """Return the columns of each index of the table. An expression is represented by an empty name."""
-        indexes = [row[1] for row in self._rows(f"PRAGMA main.index_list({quoted(name)})")]
-        return [[row[2] or "" for row in self._rows(f"PRAGMA main.index_info({quoted(index)})")] for index in indexes]
-
-    def has_computed_index(self, name: str) -> bool:
-        """Whether an index of the table is partial, or on an expression."""
-        return any(
-            is_partial or any(column is None for *_, column in self._rows(f"PRAGMA main.index_info({quoted(index)})"))
-            for _, index, _, _, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})")
         )
 
     def definition(self, name: str) -> str:

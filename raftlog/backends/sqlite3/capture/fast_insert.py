@@ -180,19 +180,19 @@ class FastInsert:
         """
         schema = self._transaction.capture.schema
         table_schema = schema.find(table)
-        definition, unique = schema.definition(table), schema.unique_indexes(table)
+        definition, indexes = schema.definition(table), schema.indexes(table)
         declared, required = schema.declared_types(table), schema.required(table)
         if (
             table_schema is None
             or not table_schema.autoincrement
             or table in schema.triggered
-            or schema.has_computed_index(table)
+            or any(index.is_computed or (index.is_unique and not index.is_plain) for index in indexes)
         ):
             return None
-        if _UNCERTAIN.search(_FIELD_CHECKS.sub("", definition)) or not all(is_exact for _, is_exact in unique):
+        if _UNCERTAIN.search(_FIELD_CHECKS.sub("", definition)):
             return None
         if declared.keys() != table_schema.positions.keys():  # it has a generated column
             return None
         affinities = [affinity(declared[name]) for name in table_schema.columns]
         required = required - {table_schema.autoincrement}
-        return KnownTable(table_schema, affinities, [each for each, _ in unique], required)
+        return KnownTable(table_schema, affinities, [index.columns for index in indexes if index.is_unique], required)

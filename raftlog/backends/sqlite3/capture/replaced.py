@@ -10,10 +10,10 @@ Capture calls this with the connection's lock held.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.transactions.table_schema import TableSchema, UnsupportedTable, quoted
 
 MAX_ARGUMENTS: Final = 127  # of an SQL function
@@ -25,11 +25,11 @@ def in_parts(values: Sequence[str]) -> list[str]:
     return [", ".join(values[start : start + size]) for start in range(0, len(values), size)]
 
 
-def replacing_triggers(cursor: sqlite3.Cursor, number: int, table_schema: TableSchema) -> Iterator[str]:
+def replacing_triggers(schema: Schema, number: int, table_schema: TableSchema) -> Iterator[str]:
     """Yield the CREATE statements for a table's two triggers. `number` identifies the table to the SQL functions."""
     *before, last = in_parts([f"raftlog_old.{quoted(column)}" for column in table_schema.columns])
     calls = "".join(f"raftlog_part({part}), " for part in before)
-    found = " OR ".join(f"({condition})" for condition in _conflicts(cursor, table_schema))
+    found = " OR ".join(f"({condition})" for condition in _conflicts(schema, table_schema))
     itself = " AND ".join(
         f"raftlog_old.{quoted(table_schema.columns[position])} IS OLD.{quoted(table_schema.columns[position])}"
         for position in table_schema.key
@@ -43,24 +43,22 @@ def replacing_triggers(cursor: sqlite3.Cursor, number: int, table_schema: TableS
         )
 
 
-def _conflicts(cursor: sqlite3.Cursor, table_schema: TableSchema) -> Iterator[str]:
+def _conflicts(schema: Schema, table_schema: TableSchema) -> Iterator[str]:
     """Yield a condition for each key and unique index. The new row replaces every row that satisfies one of them."""
     if len(table_schema.key) == 1:
         key = quoted(table_schema.columns[table_schema.key[0]])
         # SQLite reports -1 for a rowid that it has not chosen yet.
         yield f"raftlog_old.{key} = NEW.{key} AND NEW.{key} <> -1"
-    indexes = cursor.execute(f"PRAGMA main.index_list({quoted(table_schema.name)})").fetchall()
-    for _, index, is_unique, _, is_partial in indexes:
-        if not is_unique:
+    for index in schema.indexes(table_schema.name):
+        if not index.is_unique:
             continue
-        columns = cursor.execute(f"PRAGMA main.index_xinfo({quoted(index)})").fetchall()
-        keys = [(name, collation) for _, _, name, _, collation, is_key in columns if is_key]
-        if is_partial or any(name is None for name, _ in keys):
+        if index.is_computed:
             raise UnsupportedTable(
-                f"table {table_schema.name!r} has the partial or expression-based unique index {index!r}. In a schema "
-                "with triggers, raftlog cannot capture the rows that REPLACE deletes from it. Use ON CONFLICT … DO "
-                "UPDATE."
+                f"table {table_schema.name!r} has the partial or expression-based unique index {index.name!r}. In a "
+                "schema with triggers, raftlog cannot capture the rows that REPLACE deletes from it. Use ON CONFLICT "
+                "… DO UPDATE."
             )
         yield " AND ".join(
-            f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{collation}"' for name, collation in keys
+            f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{collation}"'
+            for name, collation in zip(index.columns, index.collations, strict=True)
         )

@@ -218,7 +218,7 @@ class Capture:
         self._choose_recursion()
         table_schema = self.schema.table(table)
         number = next(self._numbers)
-        replacing = replacing_triggers(self._cursor, number, table_schema) if self.sees_replaced else ()
+        replacing = replacing_triggers(self.schema, number, table_schema) if self.sees_replaced else ()
         for statement in [*trigger_statements(number, table_schema), *replacing]:
             self._cursor.execute(statement)
         self.sink.table_schemas[number] = table_schema

@@ -106,11 +106,12 @@ def _has_unsafe_check(definition: str) -> bool:
 def _columns_of(schema: Schema, table: SQLiteTable) -> Columns:
     """No column is changeable if the database computes anything from the table's rows."""
     name, definition, declared = table.name, schema.definition(table.name), schema.declared_types(table.name)
+    indexes = schema.indexes(name)
     if (
         name in schema.triggered
         or table.watched is not None
         or table.resolves
-        or schema.has_computed_index(name)
+        or any(index.is_computed for index in indexes)
         or not declared.keys() <= table.positions.keys()  # it has a generated column
         or "ANY" in map(str.upper, declared.values())  # its affinity depends on whether the table is STRICT
         or _has_unsafe_check(definition)
@@ -119,11 +120,10 @@ def _columns_of(schema: Schema, table: SQLiteTable) -> Columns:
         return Columns()
     fixed = {table.columns[position] for position in table.unique}
     fixed.update(column for key in table.foreign_keys for column in key.columns)
-    indexes = schema.index_columns(name)
     return Columns(
         frozenset(table.columns) - fixed,
-        frozenset([table.columns[table.key[0]], *(index[0] for index in indexes)]),
-        frozenset(column for index in indexes for column in index),
+        frozenset([table.columns[table.key[0]], *(index.columns[0] for index in indexes)]),
+        frozenset(column for index in indexes for column in index.columns),
         frozenset(declared),
     )
 
