@@ -18,7 +18,7 @@ from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
 from raftlog.backends.sqlite3.apply.apply_port import ApplyPort
 from raftlog.backends.sqlite3.connection import Connection, Cursor
-from raftlog.backends.sqlite3.file import DatabaseFile, begin_filling, end_filling, is_complete, opened
+from raftlog.backends.sqlite3.file import FILLING, DatabaseFile, is_complete, opened
 from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
 from raftlog.backends.sqlite3.locks.connection_lock import gate
 from raftlog.backends.sqlite3.locks.forking import transactions, wrappers
@@ -163,10 +163,18 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return port
 
     def begin_filling(self) -> None:
-        begin_filling(self._path)
+        """If the database file does not exist yet, keep applications away from it until end_filling().
+
+        Files left behind by an earlier database are removed, because SQLite would assume that they belong to the new one.
+        """
+        path = self._path
+        if Path(path).name != ":memory:" and not Path(path).exists():
+            Path(path + FILLING).touch()
+            for suffix in ("-wal", "-shm", "-journal"):
+                Path(path + suffix).unlink(missing_ok=True)
 
     def end_filling(self) -> None:
-        end_filling(self._path)
+        Path(self._path + FILLING).unlink(missing_ok=True)
 
     def is_filling(self) -> bool:
         return not is_complete(self._path)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftlog.backends.sqlite3.file import cluster_id_of
 from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 
 
@@ -18,8 +17,12 @@ class DatabaseState:
         self._pragmas: dict[str, int] = {}
 
     def cluster_id(self) -> str:
+        """Return the ID of the cluster whose log produced this database, or "" if it is not known yet."""
         with self._authorizer:
-            return cluster_id_of(self._cursor)
+            if not self._has_table("raftlog_appliedindex"):
+                return ""
+            found = self._cursor.execute("SELECT cluster_id FROM main.raftlog_appliedindex").fetchall()
+        return str(found[0][0]) if found else ""
 
     def pragma(self, name: str) -> int:
         """Return a setting of the connection. Call forget_pragmas() before the application can change one."""
@@ -33,7 +36,8 @@ class DatabaseState:
 
     def tables_exist(self) -> bool:
         """Return whether raftlog's tables exist in the open snapshot. Once created, they are never dropped."""
-        if not self._has_tables:
-            sql = "SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_tables'"
-            self._has_tables = bool(self._cursor.execute(sql).fetchall())
+        self._has_tables = self._has_tables or self._has_table("raftlog_tables")
         return self._has_tables
+
+    def _has_table(self, name: str) -> bool:
+        return bool(self._cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = ?", (name,)).fetchall())

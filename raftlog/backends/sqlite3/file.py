@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import quote
 
@@ -52,22 +51,6 @@ class DatabaseFile:
         return found.st_dev, found.st_ino
 
 
-def begin_filling(path: str) -> None:
-    """If the database file does not exist yet, keep applications away from it until end_filling().
-
-    Files left behind by an earlier database are removed, because SQLite would assume that they belong to the new one.
-    """
-    in_memory = path.startswith("file:") or os.path.basename(path) == ":memory:"
-    if not in_memory and not os.path.exists(path):
-        Path(path + FILLING).touch()
-        for suffix in ("-wal", "-shm", "-journal"):
-            Path(path + suffix).unlink(missing_ok=True)
-
-
-def end_filling(path: str) -> None:
-    Path(path + FILLING).unlink(missing_ok=True)
-
-
 def is_complete(path: str) -> bool:
     """Return whether the database file exists and the node has finished filling it."""
     return os.path.exists(path) and not os.path.exists(path + FILLING)
@@ -84,11 +67,3 @@ def opened(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]
     raise DatabaseReplaced(
         f"the database file {path} was replaced {ATTEMPTS} times while it was being opened. Try again"
     )
-
-
-def cluster_id_of(cursor: sqlite3.Cursor) -> str:
-    """Return the ID of the cluster whose log produced this database, or "" if it is not known yet."""
-    if not cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'raftlog_appliedindex'").fetchall():
-        return ""
-    found = cursor.execute("SELECT cluster_id FROM main.raftlog_appliedindex").fetchall()
-    return str(found[0][0]) if found else ""

@@ -197,7 +197,7 @@ class Transaction(BaseTransaction):
                 self._wait(self.cluster.take)
             self.pausing.resume()
         if self.pausing.has_resumed and info is not None:
-            self.pausing.check_unnoticed(info)
+            self.pausing.check_same_result(info)
 
     def after_pragma(self) -> None:
         with self.internal():

@@ -115,7 +115,7 @@ class ChangeCollector:
             self.add(INSERT, table_schema, [after])
 
     def captured(self, table_schema: TableSchema, operation: int, values: Sequence[Any]) -> None:
-        """Add a change in the form that capture gives: see write_set.RowChange."""
+        """Add a change in the form that capture gives: see write_set.Captured."""
         if operation != UPDATE:
             self.add(operation, table_schema, [table_schema.key_of(values)])
             return

@@ -44,7 +44,7 @@ def pack(keys: Iterable[Key]) -> Key:
 
 
 def is_packed(key: Key) -> bool:
-    """No row has such a key: SQLite's keys contain no NULL, and PostgreSQL's are text."""
+    """No row has such a key: a primary key that could contain NULL is replaced by the rowid."""
     return len(key) == 2 and key[0] is None and type(key[1]) is bytes
 
 

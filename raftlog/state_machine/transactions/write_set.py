@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -43,14 +43,6 @@ def row_hash(image: Sequence[Any]) -> bytes:
 
 
 # Captured changes, in the order in which they happened
-
-
-class RowChange(NamedTuple):
-    """`values` is the new image for an insert, the old image for a delete, and both for an update."""
-
-    operation: int
-    table: int
-    values: tuple[Any, ...]
 
 
 class Assigned(tuple[Any, ...]):
@@ -177,9 +169,10 @@ class Addition(msgspec.Struct, array_like=True, frozen=True, tag=13):
     assigned: dict[str, Any]
 
 
+# A changed row is a plain (operation, table, values). `values` is the new image for an insert, the old image for a
+# delete, and both for an update.
 Captured = (
-    RowChange
-    | tuple[Any, ...]
+    tuple[Any, ...]
     | Statement
     | SequenceSet
     | SequencePositions

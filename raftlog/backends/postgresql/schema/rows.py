@@ -53,9 +53,6 @@ class TableRows:
         sql = "SELECT pg_table_size(to_regclass(%s)) <= %s"
         return bool(self._cursor.execute(sql, (table_schema.sql_name, 2 * altered.SMALL)).fetchall()[0][0])
 
-    def keeps_sum(self, table_schema: PostgreSQLTable) -> bool:
-        return not table_schema.is_view
-
     @contextmanager
     def old_rows_may_stay(self, table_schema: PostgreSQLTable) -> Iterator[None]:
         """Within this context, rows that violate a NOT VALID constraint can be rewritten."""

@@ -171,9 +171,6 @@ class TransactionEntry:
         # Whether the entry passed certify(), in which case any later refusal is caused by its rows.
         self.is_certified = False
         self.changes = ChangeCollector()  # for the change feed
-        # Whether old rows must match what the transaction saw. In a schema entry they may differ until they are
-        # compared with the origin's, and certify() has already checked that nothing has changed since its base.
-        self.compares_old = not self.is_schema
 
     def run(self) -> ApplyResult:
         self.certify()
@@ -369,7 +366,9 @@ class TransactionEntry:
         if len(found) != 1:
             row = (table_schema.name, tuple(key)) if before else None
             raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} no longer exists", row)
-        if self.compares_old and before and row_hash(found[0]) != before:
+        # In a schema entry, rows may differ from those that the transaction saw until they are compared with the
+        # origin's, and certify() has already checked that nothing has changed since its base.
+        if not self.is_schema and before and row_hash(found[0]) != before:
             reason = f"row {key!r} of table {table_schema.name} differs from what the transaction saw"
             raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(key)))
         image: tuple[Any, ...] = found[0]

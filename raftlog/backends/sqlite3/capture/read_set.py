@@ -162,10 +162,6 @@ class ReadSet:
             return {*self._schema.table_names(), *self._schema.virtual_tables.modules}
         return set(filter(is_replicated, self._schema.virtual_tables.read_with(tables)))
 
-    def failed(self, info: StatementInfo) -> None:
-        """Record that a statement conflicted with an existing row, which amounts to reading that row."""
-        self.add_tables(info.reads | info.writes)
-
     def add_tables(self, tables: set[str]) -> None:
         for reads in (self._reads, self._targets):
             reads.tables |= tables

@@ -239,5 +239,6 @@ class Writer:
         if transaction.authorizer.refusal:
             raise NotReplicable(transaction.authorizer.refusal) from None
         if isinstance(error, sqlite3.IntegrityError) and transaction.state is not State.IDLE:
-            transaction.read_set.failed(info)
+            # The statement has conflicted with an existing row, which amounts to reading that row.
+            transaction.read_set.add_tables(info.reads | info.writes)
         raise error

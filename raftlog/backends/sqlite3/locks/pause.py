@@ -1,8 +1,8 @@
 """Pauses an idle or slow transaction that does not have the cluster's write lock (rule: host's write lock).
 
-Other hosts go on committing while such a transaction holds its host's write lock, and this host can neither apply their
+Other hosts keep committing while such a transaction holds its host's write lock, and this host can neither apply their
 entries nor serve fresh reads. The transaction is therefore rolled back, and its changes are redone on the newer state
-before its next statement. An idle one goes on optimistically, and a slow one takes the cluster's write lock. If it
+before its next statement. An idle one continues optimistically, and a slow one takes the cluster's write lock. If it
 cannot be paused, because a statement is running or it has lost its lock, it is aborted.
 """
 
@@ -146,7 +146,7 @@ class Pausing:
         transaction.give_up_hosts_write_lock()
         transaction.state = State.PAUSED
 
-    def check_unnoticed(self, info: StatementInfo) -> None:
+    def check_same_result(self, info: StatementInfo) -> None:
         """Raise TransactionConflict if the statement would have another result than without the pause."""
         if info.asks_about_last_statement:  # after a pause, the connection's last statement is one of the redo
             effects.note_conflict()
