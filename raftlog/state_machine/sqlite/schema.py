@@ -74,7 +74,7 @@ class SQLiteTable(TableSchema):
         return f"SELECT {selected} FROM main.{quoted(self.name)}"
 
     def select_by_key(self) -> str:
-        return f"{self.select()} WHERE {self._parameters(self.key, ' AND ')}"
+        return f"{self.select()} WHERE {self._equalities(self.key, ' AND ')}"
 
     @lru_cache(maxsize=1024)  # noqa: B019
     def insert(self) -> str:
