@@ -165,7 +165,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def begin_filling(self) -> None:
         """If the database file does not exist yet, keep applications away from it until end_filling().
 
-        Files left behind by an earlier database are removed, because SQLite would assume that they belong to the new one.
+        Files left by an earlier database are removed, because SQLite would assume that they belong to the new one.
         """
         path = self._path
         if Path(path).name != ":memory:" and not Path(path).exists():
