@@ -74,7 +74,7 @@ def _comment_hides_the_verb() -> list[Patch]:
 )
 def _hosts_compute_values() -> list[Patch]:
     return [
-        (sqlite_altering.Altering, "dry_run", lambda self, write_set, kept, *, applies_inline: APPLIED),
+        (sqlite_altering.Altering, "dry_run", lambda self, write_set, unread, kept, *, applies_inline: APPLIED),
         (postgresql_altering.Altering, "_computes", lambda self, words: False),
     ]
 
