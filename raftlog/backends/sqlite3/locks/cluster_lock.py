@@ -109,7 +109,7 @@ class TransactionWriteLock:
 
 
 def acquire_lock(request: Callable[[], HeldWriteLock | None]) -> HeldWriteLock | None:
-    """A fork stops a node that runs in this process, which would lose the lock, so it waits until release_lock()."""
+    """A lock counts as a use of the node until release_lock(), because uWSGI's master stops its threads when idle."""
     with forks.using_node:
         if (held := request()) is not None:
             forks.using_node.__enter__()
