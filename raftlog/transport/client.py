@@ -83,7 +83,6 @@ class NodeClient:
         *,
         client_tls: ClientTls = ssl.create_default_context,
         connect_timeout: float = CONNECT_TIMEOUT,
-        max_message_bytes: int = MAX_MESSAGE_BYTES,
         max_waiting: int = MAX_WAITING_PROPOSALS,
     ) -> None:
         forks.notice()  # otherwise a later call would reset this client too
@@ -92,7 +91,6 @@ class NodeClient:
         self._cluster = cluster
         self._client_tls = client_tls
         self._connect_timeout = connect_timeout
-        self._max_message_bytes = max_message_bytes
         self._max_waiting = max_waiting
         self._closed = False  # close() sets it permanently, under `_lock`
         self._reset()
@@ -124,9 +122,9 @@ class NodeClient:
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
         """See ports.Proposer. Raises NodeUnavailable, Overloaded or PayloadTooLarge before anything is sent."""
         size = sum(map(len, payloads)) + 8 * len(payloads) + 64
-        if size > self._max_message_bytes:
+        if size > MAX_MESSAGE_BYTES:
             raise PayloadTooLarge(
-                f"{size} bytes proposed at once, the limit is {self._max_message_bytes}: propose smaller batches"
+                f"{size} bytes proposed at once, the limit is {MAX_MESSAGE_BYTES}: propose smaller batches"
             )
         proposal = Proposal({payload[KEY]: payload for payload in payloads}, clock.monotonic() + timeout, done)
         self._submit(Propose(next(self._ids), timeout, payloads), proposal)
@@ -373,7 +371,7 @@ class NodeClient:
         self._reader.start()
 
     def _open(self) -> Connection[ClientMessage]:
-        handshake = ClientHandshake(self._identity, CLIENT, CLIENT_CODEC, max_message_bytes=self._max_message_bytes)
+        handshake = ClientHandshake(self._identity, CLIENT, CLIENT_CODEC)
         connection = Connection(self.target, handshake, self._client_tls)
         connection.open(self._connect_timeout)
         return connection

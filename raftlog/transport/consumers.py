@@ -46,7 +46,7 @@ MAX_REPLIES: Final = 8192  # queued replies per peer
 # Connections in their handshake, each of which may buffer 1 MiB. One more drops the oldest. A member's handshake takes
 # milliseconds, so idle connections cannot lock it out.
 MAX_UNAUTHENTICATED: Final = 64
-MAX_BACKLOG_BYTES: Final = 2 * MAX_MESSAGE_BYTES  # per connection, in addition to one message of the maximum size
+MAX_BACKLOG_BYTES: Final = 3 * MAX_MESSAGE_BYTES  # per connection, including the message that is arriving
 FRAME_OVERHEAD: Final = 1024  # bytes of backlog added per frame, for its decoded objects
 LINGER: Final = 1.0  # seconds for the other side to read why its connection was closed
 # An optional ASGI extension: a function that drops the connection without waiting for the other side.
@@ -135,7 +135,7 @@ class RaftConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 return
             # Daphne cannot pause reading, so a limit takes the place of backpressure (rule: bounded messages).
             self._received += len(bytes_data) + FRAME_OVERHEAD
-            backlog, limit = self._received - self._served, MAX_BACKLOG_BYTES + self.inbound.max_message_bytes
+            backlog, limit = self._received - self._served, MAX_BACKLOG_BYTES
             if backlog > limit:
                 raise FrameRefused(f"{backlog} bytes are waiting to be handled, the limit is {limit}", OVERLOADED)
             if messages := self.session.reader.messages(bytes_data):

@@ -43,7 +43,7 @@ from raftlog.transport.close_codes import (
     WRONG_VERSION,
     with_hint,
 )
-from raftlog.transport.frames import MAX_BODY_BYTES, MAX_MESSAGE_BYTES, Codec, FrameReader, FrameWriter
+from raftlog.transport.frames import MAX_BODY_BYTES, Codec, FrameReader, FrameWriter
 
 MIN_VERSION: Final = 1
 MAX_VERSION: Final = 1
@@ -232,18 +232,17 @@ def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) ->
 class _Side(Generic[T]):
     """What the client and the server have in common."""
 
-    def __init__(self, identity: Identity, role: str, codec: Codec[T], max_message_bytes: int) -> None:
+    def __init__(self, identity: Identity, role: str, codec: Codec[T]) -> None:
         self._identity = identity
         self._role = role
         self._codec = codec
-        self._max_message_bytes = max_message_bytes
         # Set once the other side is authenticated, and only its About is missing.
         self._unfinished: Session[T] | None = None
         # Set at the end of the handshake.
         self.session: Session[T] | None = None
 
     def _begin_session(self, transcript: _Transcript, remote: RemoteHello, reads: bytes, writes: bytes) -> Session[T]:
-        reader = FrameReader(transcript.derive(reads), self._codec, self._max_message_bytes)
+        reader = FrameReader(transcript.derive(reads), self._codec)
         self._unfinished = Session(remote, reader, FrameWriter(transcript.derive(writes), self._codec))
         return self._unfinished
 
@@ -280,10 +279,9 @@ class ClientHandshake(_Side[T]):
         *,
         recipient: str = "",
         found_at: str = "",
-        max_message_bytes: int = MAX_MESSAGE_BYTES,
         on_proved: Callable[[RemoteHello], None] = lambda remote: None,
     ) -> None:
-        super().__init__(identity, role, codec, max_message_bytes)
+        super().__init__(identity, role, codec)
         self.path = PEER_PATH if role == PEER else CLIENT_PATH
         self._recipient = recipient
         self._found_at = found_at
@@ -354,9 +352,8 @@ class ServerHandshake(_Side[T]):
         codec: Codec[T],
         *,
         allow_peer: Callable[[str], bool] = lambda node_id: True,
-        max_message_bytes: int = MAX_MESSAGE_BYTES,
     ) -> None:
-        super().__init__(identity, role, codec, max_message_bytes)
+        super().__init__(identity, role, codec)
         self._allow_peer = allow_peer
         # The transcript that the client's proof must match, and its claimed identity. None until its hello arrives.
         self._claimed: tuple[_Transcript, RemoteHello] | None = None

@@ -13,7 +13,7 @@ from typing import Final
 from raftlog.exceptions import FrameRefused, TransportError
 from raftlog.runtime.ports import PeerMessage
 from raftlog.transport.connection import ClientTls, Connection
-from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, check_ends
+from raftlog.transport.frames import PEER_CODEC, check_ends
 from raftlog.transport.handshake import PEER, ClientHandshake, Identity, RemoteHello
 from raftlog.transport.message_socket import SEND_TIMEOUT
 
@@ -31,7 +31,6 @@ class WebSocketPeerChannel:
     client_tls: ClientTls = ssl.create_default_context
     connect_timeout: float = CONNECT_TIMEOUT
     send_timeout: float = SEND_TIMEOUT
-    max_message_bytes: int = MAX_MESSAGE_BYTES
     # Called once the peer is authenticated. It may still refuse this node.
     on_proved: Callable[[RemoteHello], None] = lambda remote: None
     # Called with the peer's description of itself, before anything is sent to it.
@@ -47,13 +46,7 @@ class WebSocketPeerChannel:
         """Connect and authenticate. Raises OSError or TransportError, including HandshakeRefused."""
         address = self.address()
         handshake = ClientHandshake(
-            self.identity,
-            PEER,
-            PEER_CODEC,
-            recipient=self.peer_id,
-            found_at=address,
-            max_message_bytes=self.max_message_bytes,
-            on_proved=self.on_proved,
+            self.identity, PEER, PEER_CODEC, recipient=self.peer_id, found_at=address, on_proved=self.on_proved
         )
         try:
             self._connection = Connection(address, handshake, self.client_tls, self.send_timeout)

@@ -33,7 +33,7 @@ from raftlog.transport.client_messages import (
     RequestAnswer,
 )
 from raftlog.transport.close_codes import BAD_FRAME, OVERLOADED
-from raftlog.transport.frames import MAX_MESSAGE_BYTES, PEER_CODEC, Codec
+from raftlog.transport.frames import PEER_CODEC, Codec
 from raftlog.transport.handshake import HANDSHAKE_TIMEOUT, PEER, Identity, RemoteHello, ServerHandshake
 from raftlog.transport.refusals import Refusals
 
@@ -59,7 +59,6 @@ class Inbound:
     service: RaftServer
     identity: Identity
     allow_peer: Callable[[str], bool] = lambda node_id: True
-    max_message_bytes: int = MAX_MESSAGE_BYTES
     # The maximum number of proposals per client whose outcomes have not been sent.
     max_waiting_proposals: int = MAX_WAITING_PROPOSALS
     handshake_timeout: float = HANDSHAKE_TIMEOUT
@@ -85,9 +84,7 @@ class Inbound:
 
     def handshake(self, role: str) -> ServerHandshake[Any]:
         codec: Codec[Any] = PEER_CODEC if role == PEER else CLIENT_CODEC
-        return ServerHandshake(
-            self.identity, role, codec, allow_peer=self.allow_peer, max_message_bytes=self.max_message_bytes
-        )
+        return ServerHandshake(self.identity, role, codec, allow_peer=self.allow_peer)
 
     def record(self, error: Refusal, remote: str) -> tuple[int, str]:
         """Count and log a refusal, and return its close code and reason."""

@@ -134,7 +134,9 @@ def test_waiting_calls_are_answered_by_a_node_that_starts_later(start_echo_node:
     client.close()
 
 
-def test_proposals_beyond_the_limit_are_refused(start_echo_node: Callable[..., EchoNode]) -> None:
+def test_proposals_beyond_the_limit_are_refused(
+    start_echo_node: Callable[..., EchoNode], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A full node answers with an outcome at once. The client raises an exception if it has too many calls itself."""
     node = start_echo_node(max_waiting_proposals=2)
     client = client_of(node)
@@ -150,7 +152,8 @@ def test_proposals_beyond_the_limit_are_refused(start_echo_node: Callable[..., E
     assert later.wait(1)[0].status == APPLIED
     client.close()
 
-    small = client_of(node, max_waiting=1, max_message_bytes=1000)
+    small = client_of(node, max_waiting=1)
+    monkeypatch.setattr("raftlog.transport.client.MAX_MESSAGE_BYTES", 1000)
     with pytest.raises(Overloaded):
         small.propose([proposal(5), proposal(6)], 1.0, Outcomes())
     with pytest.raises(PayloadTooLarge, match="the limit is 1000"):

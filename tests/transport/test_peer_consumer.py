@@ -29,7 +29,7 @@ class Peer:
     """Node a, connected to the consumer of node b."""
 
     def __init__(self, service: Any, project: Any) -> None:
-        self.inbound = Inbound(service, identity("b"), max_message_bytes=10_000)
+        self.inbound = Inbound(service, identity("b"))
         self.application = raft_application(self.inbound, project)
         self.socket = WebsocketCommunicator(self.application, PEER_PATH)
         self.handshake = ClientHandshake(identity("a"), PEER, PEER_CODEC, recipient="b")
@@ -78,7 +78,7 @@ def test_messages_count_while_the_service_thread_is_blocked_and_their_backlog_is
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A slow disk must neither hide the leader's heartbeats nor fill the memory (rule: one disk writer)."""
-    monkeypatch.setattr(consumers, "MAX_BACKLOG_BYTES", 0)
+    monkeypatch.setattr(consumers, "MAX_BACKLOG_BYTES", 10_000)
     service, disk = EchoService(), threading.Event()
     monkeypatch.setattr(service, "serve", lambda *arguments: disk.wait(WAIT))
 
