@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import datetime
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
-from raftlog.cluster.ask import ask
-from raftlog.cluster.report import ClusterReport, MemberReport
+from raftlog.cluster.ask import ask, in_parallel
+from raftlog.cluster.report import ClusterReport
 from raftlog.conf import load_settings
-from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
 
 SHOWN_EVENTS: Final = 200
@@ -62,18 +60,14 @@ _shared = SharedAnswer()
 
 def _ask_all(report: ClusterReport) -> list[dict[str, Any]]:
     settings = load_settings()
+    targets = {row.node_id: row.address for row in report.members if row.reachable}
 
-    def asked(row: MemberReport) -> list[dict[str, Any]]:
-        target = None if row.node_id == report.here else row.address
-        try:
-            events = ask(settings, "elections", {"count": SHOWN_EVENTS}, target=target, timeout=TIMEOUT)
-        except (RaftlogError, OSError):
-            return []  # it just went down or runs an older version; the other nodes have the events too
-        return [{**event, "node_id": row.node_id} for event in events]
+    def asked(node_id: str) -> Any:
+        target = None if node_id == report.here else targets[node_id]
+        return ask(settings, "elections", {"count": SHOWN_EVENTS}, target=target, timeout=TIMEOUT)
 
-    rows = [row for row in report.members if row.reachable]
-    with ThreadPoolExecutor(max_workers=max(1, min(16, len(rows)))) as pool:
-        found = [event for events in pool.map(asked, rows) for event in events]
+    # A node that has just gone down is left out, which loses little because the other nodes have the events too.
+    found = [event | {"node_id": name} for name, events in in_parallel(asked, targets).items() for event in events]
     return sorted(found, key=lambda event: event["at"], reverse=True)
 
 

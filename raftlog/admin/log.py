@@ -5,7 +5,7 @@ from __future__ import annotations
 import bisect
 import contextlib
 import datetime
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 import msgspec
@@ -16,7 +16,7 @@ from django.utils.translation import gettext_lazy as _
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.cluster.ask import ask
 from raftlog.cluster.entries import KIND_NAMES, line_of, plain, shorten
-from raftlog.cluster.read_log import WINDOW, NodeSource, Reader, columns_of
+from raftlog.cluster.read_log import NodeSource, Reader, columns_of
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.secrets import SECRET, hide, without_secret_literals, without_secrets
@@ -74,7 +74,7 @@ def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
         last = min(form.cleaned_data["before"] or source.last_index, source.last_index)
         window = SCANNED_ENTRIES if form.is_filtered else PAGE_ENTRIES
         first = max(source.first_index, last - window + 1)
-        entries, scanned_to = newest_within(reader, form.matches, first, last, SCANNED_BYTES)
+        entries, scanned_to = reader.newest(form.matches, first, last, PAGE_ENTRIES, SCANNED_BYTES)
         older = scanned_to - 1
         bounds = {
             "first_index": source.first_index,
@@ -105,37 +105,6 @@ class PublicReader(Reader):
                 if "sql" in change:
                     change["sql"] = without_secret_literals(change["sql"])
             yield entry
-
-
-def newest_within(
-    reader: Reader, matches: Callable[[dict[str, Any]], bool], first: int, last: int, max_bytes: int
-) -> tuple[list[dict[str, Any]], int]:
-    """Return up to PAGE_ENTRIES matching entries, newest first, and the lowest index that was searched.
-
-    A window is read from its oldest entry, so it starts small and grows as entry sizes allow. One that turns out too
-    large is retried in smaller pieces. At least one entry is read, so that every page makes progress.
-    """
-    found: list[dict[str, Any]] = []
-    window, left = 1, max_bytes
-    while last >= first and left > 0:
-        begin = max(first, last - window + 1)
-        entries, size = [], 0
-        for entry in reader.entries(begin, last):
-            entries.append(entry)
-            size += entry["bytes"]
-            if size > left and window > 1:
-                break
-        if size > left and window > 1:
-            window = max(window // 8, 1)
-            continue
-        for entry in filter(matches, reversed(entries)):
-            found.append(entry)
-            if len(found) == PAGE_ENTRIES:
-                return found, entry["index"]
-        left -= size
-        last = begin - 1
-        window = min(WINDOW, window * 4, max(1, left * len(entries) // max(size, 1)))
-    return found, last + 1
 
 
 def add_outcomes(settings: Settings, entries: list[dict[str, Any]]) -> None:

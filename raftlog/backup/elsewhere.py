@@ -60,7 +60,7 @@ def find_member(settings: Settings) -> Member | None:
 
 @contextlib.contextmanager
 def table_reader(alias: str) -> Iterator[TableReader]:
-    """Open a reader for this host's database, which must use a raftlog ENGINE. Raises Django's database errors."""
+    """Open a reader for this host's database. Raises Django's database errors."""
     connection: Any = connections[alias]
     with connection.wrap_database_errors, contextlib.closing(connection.table_reader()) as reader:
         yield reader

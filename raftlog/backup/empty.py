@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
@@ -34,18 +34,16 @@ WHERE n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 
                     AND d.deptype = 'e')"""
 
 
-def move_aside(settings: Settings, note: Callable[[str], None]) -> None:
-    """Clear this host's data directory and database, calling `note` for each step. The node must be stopped.
+def move_aside(settings: Settings) -> Iterator[str]:
+    """Clear this host's data directory and database, yielding a line for each step. The node must be stopped.
 
     The directory is moved first, so after an interruption the node finds a database without a log and waits for repair.
     In the other order, it would rebuild the old database from its log. Raises DirectoryInUse, OSError, DatabaseError.
     """
     stamp = now_stamp()
-    for text in move_directory(settings, stamp):
-        note(text)
+    yield from move_directory(settings, stamp)
     if settings.state_machine == "database":
-        for text in empty_database(settings, stamp):
-            note(text)
+        yield from empty_database(settings, stamp)
 
 
 def now_stamp() -> str:

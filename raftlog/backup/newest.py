@@ -5,13 +5,13 @@ A thread lists the storage, and the status only repeats its last result, so a sl
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named
 from raftlog.conf import Settings
 from raftlog.runtime.component import Component, request
+from raftlog.runtime.threads import OnDeath
 
 INTERVAL: Final = 60.0  # seconds between listings
 UNFORMED_INTERVAL: Final = 0.5  # seconds between checks for whether the cluster has an ID
@@ -21,13 +21,10 @@ LIST_BACKUPS: Final = "list_backups"
 class NewestBackup(Component):
     """Only its thread writes the fields."""
 
-    def __init__(
-        self, settings: Settings, cluster_id: Callable[[], str], on_death: Callable[[str, BaseException], None]
-    ) -> None:
+    def __init__(self, settings: Settings, cluster_id: Callable[[], str], on_death: OnDeath) -> None:
         super().__init__(settings.node_id, on_death)
         self._settings = settings
         self._cluster_id = cluster_id
-        self._due = threading.Event()
         self._made_at = 0.0  # Unix time, or 0 if no backup has been seen. A failed listing leaves it unchanged
         self._error = "the storage has not been listed yet"
         self.add_thread("backup-age", self._main, INTERVAL)
@@ -37,11 +34,7 @@ class NewestBackup(Component):
 
     @request(LIST_BACKUPS)
     def list_now(self, arguments: object = None) -> None:
-        self._due.set()
-
-    def ask_to_stop(self) -> None:
-        super().ask_to_stop()
-        self._due.set()
+        self.wake()
 
     def join(self, timeout: float) -> list[str]:
         """Don't wait, because the storage may hang. The thread only reads, and uses nothing that the node closes."""
@@ -53,8 +46,7 @@ class NewestBackup(Component):
                 set_status("listing the backups")
                 self._list(cluster_id)
             set_status("waiting to list the backups")
-            if self._due.wait(INTERVAL if cluster_id else UNFORMED_INTERVAL):
-                self._due.clear()
+            self.wait_for_work(INTERVAL if cluster_id else UNFORMED_INTERVAL)
 
     def _list(self, cluster_id: str) -> None:
         try:

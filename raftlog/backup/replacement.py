@@ -14,8 +14,9 @@ from raftlog.cluster.ask import connect
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.runtime import clock
+from raftlog.runtime.backoff import RateLimit
 from raftlog.snapshots.file import Progress
-from raftlog.snapshots.incoming import DIRECTORY, About, Incoming, RateLimit
+from raftlog.snapshots.incoming import DIRECTORY, About, Incoming
 from raftlog.snapshots.make import dry_run_snapshot
 from raftlog.snapshots.pull import POLL, TIMEOUT
 from raftlog.snapshots.space import require_space

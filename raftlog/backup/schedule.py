@@ -62,17 +62,13 @@ class BackupSchedule(Component):
         self._describe = describe
         self._storage = open_storage_named(settings.backup_storage)
         # Archiving continues after this index; earlier entries are archived, in a backup, or compacted. It is -1 until
-        # the archive has been read. The archive thread writes this field and the next three.
+        # the archive has been read. The archive thread writes this field and the next two.
         self.archived_index = -1
-        # When this node last stored a piece, in microseconds since the epoch, or 0 if it never has.
-        self._archived_at = 0
         # Whether this node was the leader, and of which cluster, when archive() last ran.
         self._led = False
         self._cluster_id = ""
         # Why each thread's last attempt failed, if it did. Written by that thread and by the compaction thread.
         self._problems = {"archive": "", "backup": ""}
-        # The last backup that this node has made since it started, if any. Written by the backup thread.
-        self._newest_backup: dict[str, Any] | None = None
         self.on_backup: Callable[[], None] = lambda: None  # the node sets it once, before start()
         if settings.archive_interval:
             main = partial(self._repeat, "archive", settings.archive_interval, self.archive)
@@ -84,12 +80,7 @@ class BackupSchedule(Component):
 
     def status(self) -> dict[str, Any]:
         return {
-            "backup": {
-                "storage": self._settings.backup_storage,
-                "archived_index": max(self.archived_index, 0) if self._settings.archive_interval else None,
-                "archived_at": self._archived_at or None,
-                "newest": self._newest_backup,
-            },
+            "backup": {"archived_index": max(self.archived_index, 0) if self._settings.archive_interval else None},
             "warnings": [f"{what}: {problem}" for what, problem in self._problems.items() if problem],
         }
 
@@ -114,7 +105,7 @@ class BackupSchedule(Component):
 
     def archive(self) -> None:
         """Write newly committed entries to the storage. Raises RaftlogError, OSError."""
-        is_leader, commit_index, cluster_id = self._standing()
+        is_leader, commit_index, cluster_id = self._leadership()
         if not cluster_id:
             return
         store = BackupStore(self._storage, self._settings.cluster, cluster_id)
@@ -148,7 +139,7 @@ class BackupSchedule(Component):
         piece = Piece(store.cluster_id, self._term_before(first_index), batches)
         write_piece(file, piece, signing_keys(self._settings.secret_keys)[0])
         store.save(piece_name(first_index, last_index), file)
-        self.archived_index, self._archived_at = last_index, clock.wall_microseconds()
+        self.archived_index = last_index
         logger.debug("archived entries %d-%d", first_index, last_index)
 
     def _read(self, first_index: int, last_index: int) -> list[EntryBatch]:
@@ -174,7 +165,7 @@ class BackupSchedule(Component):
 
     def back_up_if_due(self) -> None:
         """Make a backup if this node leads and the newest one is old. Raises RaftlogError, OSError, DatabaseError."""
-        is_leader, _, cluster_id = self._standing()
+        is_leader, _, cluster_id = self._leadership()
         if not is_leader or not cluster_id:
             return
         settings = self._settings
@@ -188,7 +179,6 @@ class BackupSchedule(Component):
             self._stop_if_asked,
             settings.backup_keep,
         )
-        self._newest_backup = {"name": name, "index": header.index, "made_at": header.created_at}
         self.on_backup()
         fields = log_fields("backup_made", index=header.index, about=name)
         logger.info("backup %s of entry %d; %d older files deleted", name, header.index, len(deleted), extra=fields)
@@ -199,7 +189,7 @@ class BackupSchedule(Component):
 
     # Shared by both threads
 
-    def _standing(self) -> tuple[bool, int, str]:
+    def _leadership(self) -> tuple[bool, int, str]:
         with self._state.monitor:
             raft = self._state.raft
             return raft.role is Role.LEADER, raft.commit_index, raft.configuration.cluster_id

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from raftlog.client.waits import Activity
-from raftlog.cluster.ask import ask
+from raftlog.cluster.ask import ask, in_parallel
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 
@@ -37,14 +36,13 @@ class ClusterActivity(NamedTuple):
 def ask_members(members: Iterable[str], request: Callable[[str], Any]) -> dict[str, NodeActivity]:
     """Call `request` with the ID of each member in parallel, and decode the responses."""
 
-    def ask_member(node_id: str) -> tuple[str, NodeActivity]:
+    def ask_member(node_id: str) -> NodeActivity:
         try:
-            return node_id, msgspec.convert(request(node_id), NodeActivity)
+            return msgspec.convert(request(node_id), NodeActivity)
         except (RaftlogError, OSError, msgspec.ValidationError):
-            return node_id, NodeActivity(f"node {node_id} does not respond")
+            return NodeActivity(f"node {node_id} does not respond")
 
-    with ThreadPoolExecutor(thread_name_prefix="raftlog-activity") as pool:
-        return dict(pool.map(ask_member, sorted(members)))
+    return in_parallel(ask_member, sorted(members))
 
 
 def collect_activity(settings: Settings, timeout: float) -> ClusterActivity:

@@ -5,21 +5,26 @@ from __future__ import annotations
 import socket
 import ssl
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from concurrent.futures import wait
 from contextlib import closing
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings, parse_address
+from raftlog.exceptions import RaftlogError
+from raftlog.runtime.threads import in_background
 from raftlog.transport.certificates import Certificates, make_certificates, member_context
 from raftlog.transport.client import NodeClient
 from raftlog.transport.client_messages import RequestFailed
 
 PEER_TIMEOUT: Final = 1.0  # seconds for a peer's answer
 CONNECT_TIMEOUT: Final = 0.5
+
+T = TypeVar("T")
 
 
 def made_certificates(settings: Settings) -> Certificates | None:
@@ -76,15 +81,21 @@ def ask(
 
 def fetch_status(settings: Settings, target: str | None = None, timeout: float = 2.0) -> NodeStatus:
     """Return the status of this host's node or the member at `target`. Raises the same errors as ask()."""
-    return status_from_data(ask(settings, "status", target=target, timeout=timeout))
-
-
-def status_from_data(data: Any) -> NodeStatus:
-    """Decode a response to the request "status". Raises RequestFailed if a field has another type."""
     try:
-        return msgspec.convert(data, NodeStatus)
+        return msgspec.convert(ask(settings, "status", target=target, timeout=timeout), NodeStatus)
     except msgspec.ValidationError as error:
         raise RequestFailed("status", type(error).__name__, str(error)) from error
+
+
+def in_parallel(call: Callable[[str], T], node_ids: Iterable[str], timeout: float | None = None) -> dict[str, T]:
+    """Return `call(node_id)` for each node, omitting those that raise RaftlogError or OSError, or exceed `timeout`."""
+    futures = {node_id: in_background(f"asks-{node_id}", partial(call, node_id)) for node_id in node_ids}
+    done, _ = wait(futures.values(), timeout)
+    return {
+        node_id: future.result()
+        for node_id, future in futures.items()
+        if future in done and not isinstance(future.exception(), RaftlogError | OSError)
+    }
 
 
 class Connections:

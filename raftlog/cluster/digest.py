@@ -16,11 +16,10 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, Final
 
-from raftlog.cluster.ask import connect, fetch_status
+from raftlog.cluster.ask import connect, fetch_status, in_parallel
 from raftlog.cluster.entries import shorten
 from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
@@ -109,17 +108,16 @@ class ClusterDigest:
         self.leader_id = status.leader_id
         addresses = {name: member.address for name, member in status.members.items()}
         self.members = [MemberDigest(settings, name, addresses[name], digest, timeout) for name in sorted(addresses)]
+        self._by_id = {member.node_id: member for member in self.members}
 
     def __enter__(self) -> ClusterDigest:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        with ThreadPoolExecutor(max_workers=16) as pool:
-            list(pool.map(MemberDigest.end, self.members))
+        in_parallel(lambda node_id: self._by_id[node_id].end(), self._by_id)
 
     def _each(self, work: Callable[[MemberDigest], object]) -> None:
-        with ThreadPoolExecutor(max_workers=16) as pool:
-            list(pool.map(lambda member: member.attempt(work), self.members))
+        in_parallel(lambda node_id: self._by_id[node_id].attempt(work), self._by_id)
 
     def begin(self) -> None:
         """Have all nodes hash their rows. Raises RaftlogError if none can."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from raftlog.cluster.ask import ask, fetch_status
@@ -44,11 +44,8 @@ class Cluster:
 
     def refresh(self) -> None:
         """Fetch the current leader's status."""
-        deadline = clock.monotonic() + self._leader_timeout
-        while reason := self._ask_leader():
-            if clock.monotonic() >= deadline:
-                raise NodeUnavailable(f"{reason}. `manage.py raft status` shows which nodes are reachable.")
-            clock.sleep(POLL_INTERVAL)
+        if reason := poll(self._ask_leader, self._leader_timeout):
+            raise NodeUnavailable(f"{reason}. `manage.py raft status` shows which nodes are reachable.")
 
     def _ask_leader(self) -> str:
         """Store the leader's response in `status` and return "", or return why no leader responded."""
@@ -174,11 +171,11 @@ class Cluster:
         addresses, nodes = self._newcomers(target) | promoted, CatchingUp(on_progress)
         self.change_to(target)
         self.refresh()
-        self._hear(nodes, addresses)
+        self._note_progress(nodes, addresses)
         while not self._is_done(target, nodes) or nodes.behind(self.status.configuration_index):
             self._poll(nodes, addresses, timeout)
 
-    def _hear(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
+    def _note_progress(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
         for node_id, address in addresses.items():
             with contextlib.suppress(RaftlogError, OSError):
                 nodes.note(node_id, fetch_status(self.settings, address))
@@ -186,10 +183,10 @@ class Cluster:
 
     def _poll(self, nodes: CatchingUp, addresses: dict[str, str], timeout: float) -> None:
         if clock.monotonic() >= nodes.moved_at + timeout:
-            is_made = self.status.configuration_committed and not self.configuration.goal_voters
+            is_committed = self.status.configuration_committed and not self.configuration.goal_voters
             state, advice = (
                 (f"The change was made, but {', '.join(addresses)} has not caught up", "See `manage.py raft status`.")
-                if is_made
+                if is_committed
                 else ("The change is still in progress", FOLLOW_OR_CANCEL)
             )
             raise ChangeUnconfirmed(
@@ -198,7 +195,7 @@ class Cluster:
             )
         clock.sleep(POLL_INTERVAL * (SLOWER if nodes.is_pulling else 1))
         self.refresh()
-        self._hear(nodes, addresses)
+        self._note_progress(nodes, addresses)
 
     def _is_done(self, target: Configuration, nodes: CatchingUp) -> bool:
         configuration = self.configuration
@@ -240,6 +237,14 @@ class Cluster:
                 f"only {supported}. Install the release that the other hosts run there, and restart the node."
             )
         return status.incarnation
+
+
+def poll(why_not: Callable[[], str], timeout: float) -> str:
+    """Call `why_not` until it returns "" or `timeout` seconds have passed, and return its last result."""
+    deadline = clock.monotonic() + timeout
+    while (reason := why_not()) and clock.monotonic() < deadline:
+        clock.sleep(POLL_INTERVAL)
+    return reason
 
 
 def describe(configuration: Configuration) -> str:

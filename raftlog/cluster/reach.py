@@ -7,16 +7,14 @@ an idle one outlives a partition.
 from __future__ import annotations
 
 import re
-import threading
 from collections.abc import Callable, Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
-from raftlog.cluster.ask import ask, connect
+from raftlog.cluster.ask import ask, connect, in_parallel
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
 from raftlog.transport.close_codes import WRONG_CLUSTER, WRONG_SECRET
 
 REQUEST: Final = "reach"
@@ -58,36 +56,19 @@ def try_peers(settings: Settings, addresses: Mapping[str, str], timeout: float) 
     """Connect to each address. This is a node's response to REQUEST."""
     timeout = min(timeout, MAX_TIMEOUT)
 
-    def attempt(address: str) -> str:
+    def attempt(peer: str) -> str:
         try:
-            with closing(connect(settings, address, connect_timeout=timeout)) as client:
+            with closing(connect(settings, addresses[peer], connect_timeout=timeout)) as client:
                 client.connect()
         except (RaftlogError, OSError) as error:
             return reason_of(str(error)) or type(error).__name__
         return ""
 
-    found = in_parallel({peer: partial(attempt, address) for peer, address in addresses.items()}, timeout + 0.5)
+    found = in_parallel(attempt, addresses, timeout + 0.5)
     return {peer: found.get(peer, "name resolution timed out") for peer in addresses}
 
 
 def probe(settings: Settings, timeout: float, nodes: Mapping[str, str | None]) -> dict[str, Errors]:
     """Send REQUEST to each of the nodes. Those that do not respond in time are left out."""
     request = partial(ask, settings, REQUEST, {"timeout": timeout}, timeout=timeout + 1)
-    return in_parallel({node_id: partial(request, target=target) for node_id, target in nodes.items()}, timeout + 2)
-
-
-def in_parallel(calls: Mapping[str, Callable[[], Any]], timeout: float) -> dict[str, Any]:
-    """Return the results that arrive in time. The threads are daemons, because name resolution has no time limit."""
-    results: dict[str, Any] = {}
-
-    def run(name: str) -> None:
-        with suppress(RaftlogError, OSError):
-            results[name] = calls[name]()
-
-    threads = [threading.Thread(target=run, args=[name], name=f"raftlog-reach-{name}", daemon=True) for name in calls]
-    deadline = clock.monotonic() + timeout
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(max(0.0, deadline - clock.monotonic()))
-    return dict(results)
+    return in_parallel(lambda node_id: request(target=nodes[node_id]), nodes, timeout + 2)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, Final
@@ -23,7 +24,7 @@ from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.state_machine.port import port_of
 from raftlog.storage import open_for_reading
 
-WINDOW: Final = 2_000  # entries scanned at a time, working backwards from the end
+WINDOW: Final = 2_000  # the most entries scanned at a time, working backwards from the end
 READ_BYTES: Final = 1 << 20
 TIMEOUT: Final = 10.0  # seconds for one answer
 
@@ -110,15 +111,35 @@ class Reader:
                 yield entry
             index = batch.last_index + 1
 
-    def newest(self, matches: Matches, first: int, last: int, limit: int) -> list[dict[str, Any]]:
-        """The last `limit` entries between `first` and `last` that match."""
+    def newest(
+        self, matches: Matches, first: int, last: int, limit: int, max_bytes: int = sys.maxsize
+    ) -> tuple[list[dict[str, Any]], int]:
+        """Return up to `limit` matching entries, newest first, and the lowest index that was searched.
+
+        A window is read from its oldest entry, so it starts small and grows as entry sizes allow. One that turns out
+        too large is retried in smaller pieces. At least one entry is read, so that every page makes progress.
+        """
         found: list[dict[str, Any]] = []
-        while last >= first and len(found) < limit:
-            begin = max(first, last - WINDOW + 1)
-            window = [entry for entry in self.entries(begin, last) if matches(entry)]
-            found = window + found
+        window, left = 1, max_bytes
+        while last >= first and left > 0:
+            begin = max(first, last - window + 1)
+            entries, size = [], 0
+            for entry in self.entries(begin, last):
+                entries.append(entry)
+                size += entry["bytes"]
+                if size > left and window > 1:
+                    break
+            if size > left and window > 1:
+                window = max(window // 8, 1)
+                continue
+            for entry in filter(matches, reversed(entries)):
+                found.append(entry)
+                if len(found) == limit:
+                    return found, entry["index"]
+            left -= size
             last = begin - 1
-        return found[-limit:]
+            window = min(WINDOW, window * 4, max(1, left * len(entries) // max(size, 1)))
+        return found, last + 1
 
 
 def open_source(settings: Settings, node_id: str | None, directory: str | None) -> LogSource:

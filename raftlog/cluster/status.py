@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from raftlog.consensus.configuration import configuration_as_data
 from raftlog.exceptions import RaftlogError
 from raftlog.program import reword
 from raftlog.runtime import clock
+from raftlog.runtime.threads import in_background
 from raftlog.storage.data_directory import read_last_end
 
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
@@ -51,7 +52,11 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     With `probe`, it then finds out which nodes can reach which (reach.py), which can take as long again.
     """
     here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + LOCAL_TIMEOUT
-    begin, end = partial(_begin, ask), partial(_end, deadline)
+    end = partial(_end, deadline)
+
+    def begin(node_id: str, address: str | None) -> Future[StatusAnswer]:
+        return in_background(f"asks-{node_id}", partial(_ask, ask, node_id, address))
+
     asked = begin(here, None)
     wait([asked], LOCAL_TIMEOUT)
     own = asked.result().status if asked.done() else None
@@ -109,20 +114,6 @@ def _addresses(settings: Settings, known: NodeStatus) -> dict[str, list[str]]:
     return {node_id: list(dict.fromkeys(filter(None, each))) for node_id, each in hints.items()}
 
 
-def _begin(ask: Ask, node_id: str, address: str | None) -> Future[StatusAnswer]:
-    """Query in a daemon thread, because name resolution can take half a minute and must not delay process exit."""
-    question: Future[StatusAnswer] = Future()
-
-    def answer() -> None:
-        try:
-            question.set_result(_ask(ask, node_id, address))
-        except BaseException as error:  # noqa: BLE001  (result() raises it)
-            question.set_exception(error)
-
-    threading.Thread(target=answer, name=f"raftlog-asks-{node_id}", daemon=True).start()
-    return question
-
-
 def _end(deadline: float, question: Future[StatusAnswer]) -> StatusAnswer:
     try:
         return question.result(max(0.0, deadline - clock.monotonic()))
@@ -148,23 +139,19 @@ def _ask(ask: Ask, node_id: str, address: str | None) -> StatusAnswer:
 
 def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
     """Return the leader with the highest term, because a deposed leader may not know yet that it was deposed."""
-    return max((status for status in statuses if status.role == "leader"), key=_term, default=None)
+    return max((status for status in statuses if status.role == "leader"), key=attrgetter("current_term"), default=None)
 
 
 def _newest(answers: dict[str, StatusAnswer], known: NodeStatus) -> NodeStatus:
     """Return the most current member list: the leader's status, or else the one with the highest term, or `known`."""
     statuses = [answer.status for answer in answers.values() if answer.status and answer.status.members]
-    return _leader(statuses) or max(statuses, key=_term, default=known)
+    return _leader(statuses) or max(statuses, key=attrgetter("current_term"), default=known)
 
 
 def _primary(statuses: Iterable[NodeStatus]) -> dict[str, Any] | None:
     """Return the primary of the newest epoch that any of these nodes has applied. There is none on SQLite."""
     primaries = [status.primary for status in statuses if status.primary]
     return max(primaries, key=lambda primary: primary["epoch"], default=None)
-
-
-def _term(status: NodeStatus) -> int:
-    return status.current_term
 
 
 def summarize(

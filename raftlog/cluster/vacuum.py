@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import closing
 from typing import Any, Final
 
-from raftlog.cluster.ask import connect, status_from_data
+from raftlog.cluster.ask import ask, fetch_status
 from raftlog.cluster.catching_up import CatchingUp, OnProgress
 from raftlog.cluster.report import NodeStatus
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from raftlog.transport.client import NodeClient
 
 POLL_INTERVAL: Final = 0.1  # seconds
 TIMEOUT: Final = 30.0  # seconds to wait for an answer, and for a node that does not catch up afterwards
@@ -31,20 +29,15 @@ def vacuum_members(
         address = None if node_id == settings.node_id else member.found_at or member.address
         results[node_id] = {"bytes_before": None, "bytes": None, "error": ""}
         try:
-            with closing(connect(settings, address)) as node:
-                results[node_id] |= _vacuum(node, node_id, on_progress)
+            results[node_id] |= _vacuum(settings, address, node_id, on_progress)
         except (RaftlogError, OSError) as error:
             results[node_id]["error"] = str(error)
     return results
 
 
-def _status_of(node: NodeClient) -> NodeStatus:
-    return status_from_data(node.request("status", timeout=TIMEOUT))
-
-
-def _vacuum(node: NodeClient, node_id: str, on_progress: OnProgress) -> dict[str, Any]:
-    node.request("vacuum", timeout=TIMEOUT)
-    while not (state := (status := _status_of(node)).vacuum) or not state["is_over"]:
+def _vacuum(settings: Settings, address: str | None, node_id: str, on_progress: OnProgress) -> dict[str, Any]:
+    ask(settings, "vacuum", target=address, timeout=TIMEOUT)
+    while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state["is_over"]:
         if state is None or (not state["total"] and any(text.startswith("apply:") for text in status.problems)):
             return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}
         on_progress(state["done"], state["total"], f"{node_id}: vacuuming")
@@ -54,5 +47,5 @@ def _vacuum(node: NodeClient, node_id: str, on_progress: OnProgress) -> dict[str
     while nodes.behind(index) and clock.monotonic() < nodes.moved_at + TIMEOUT:
         nodes.show(index)
         clock.sleep(POLL_INTERVAL)
-        nodes.note(node_id, _status_of(node))
+        nodes.note(node_id, fetch_status(settings, address, TIMEOUT))
     return {key: value for key, value in state.items() if key != "is_over"}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final
 
@@ -16,7 +15,7 @@ from raftlog.client.waits import REPORT_INTERVAL, SLOW, Activity, Causes, Proces
 from raftlog.cluster.activity import REQUEST, NodeActivity, ask_members
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from raftlog.runtime.component import Component, request
+from raftlog.runtime.component import AskPeer, Component, request
 from raftlog.runtime.measures import Histogram
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import SetStatus
@@ -33,9 +32,9 @@ _BLOCKERS: Final = "SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(
 
 
 class ActivityMonitor(Component):
-    """`ask` sends a request to a peer, like Connections.ask(). `alias` is that of the replicated database."""
+    """`alias` is that of the replicated database."""
 
-    def __init__(self, service: RaftServer, ask: Callable[..., Any], alias: str) -> None:
+    def __init__(self, service: RaftServer, ask: AskPeer, alias: str) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._service, self._ask, self._alias = service, ask, alias
         self._lock = threading.Lock()  # protects changes to the fields below
@@ -45,16 +44,12 @@ class ActivityMonitor(Component):
         # By program: when it last reported, its activities that are not over, and the causes found for those.
         self._processes: dict[str, tuple[float, list[Activity], Causes]] = {}
         self._recent: list[Activity] = []  # the slowest waits that are over
-        self._has_waits = threading.Event()
         self.add_thread("activity", self._main)
 
     @request(REPORT_REQUEST)
     def receive(self, arguments: dict[str, Any]) -> Causes:
         """Record a process's "report", and return the causes of its waits as far as they are known."""
-        report, now = (
-            msgspec.convert(arguments["report"], ProcessReport, from_attributes=True),
-            _unix_time(),
-        )
+        report, now = msgspec.convert(arguments["report"], ProcessReport, from_attributes=True), _unix_time()
         activities = [replace(each, node_id=self._node_id, began_at=now - each.seconds) for each in report.activities]
         current = [each for each in activities if not each.is_over]
         event, delay = self._delay() if activities else (None, "")
@@ -76,7 +71,7 @@ class ActivityMonitor(Component):
             causes |= {each.id: (each.event, each.reason) for each in current if each.event and each.reason}
             if current:
                 self._processes[report.program] = (clock.monotonic(), current, causes)
-                self._has_waits.set()
+                self.wake()
             return dict(causes)
 
     def _recent_waits(self) -> list[Activity]:
@@ -126,10 +121,8 @@ class ActivityMonitor(Component):
         return None, ""
 
     def _main(self, set_status: SetStatus) -> None:
-        while not self.stopping.is_set():
-            set_status("waiting for a slow wait")
-            self._has_waits.wait()
-            self._has_waits.clear()
+        set_status("waiting for a slow wait")
+        while self.wait_for_work():
             set_status("explaining waits")
             if waits := [each for each, _ in self._current() if each.event and not each.reason]:
                 found = {(each.owner, each.id): cause for each, cause in zip(waits, self._explain(waits), strict=True)}
@@ -137,10 +130,7 @@ class ActivityMonitor(Component):
                     if (cause := found.get((each.owner, each.id))) and cause[1]:
                         causes[each.id] = cause
                 self.stopping.wait(REPORT_INTERVAL)
-
-    def ask_to_stop(self) -> None:
-        super().ask_to_stop()
-        self._has_waits.set()
+            set_status("waiting for a slow wait")
 
     def _explain(self, waits: list[Activity]) -> list[tuple[WaitEvent, str]]:
         """Return what each waits for, and why: this node's delay, else the holder of a lock, else a peer's delay."""

@@ -7,7 +7,6 @@ of its transactions.
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -43,7 +42,7 @@ logger = logging.getLogger("raftlog.apply")
 
 RETRY_INTERVAL: Final = 0.2  # seconds
 OPTIMISTIC_ATTEMPTS: Final = 5  # of a command that conflicts with transactions, before it locks all tables
-# It gives up before PostgreSQL would look for a deadlock, and choose an application's transaction as the victim.
+# After a second, PostgreSQL looks for a deadlock and may abort an application's transaction, so this times out first.
 _LOCK: Final = "SET LOCAL lock_timeout = 500; LOCK {} IN EXCLUSIVE MODE; SET LOCAL lock_timeout = 0"
 
 
@@ -54,20 +53,11 @@ class CommandRunner(Component):
         super().__init__(settings.node_id, service.died)
         self._alias, self._service, self._keeper = settings.database, service, keeper
         self._log = ServerLog(service, settings.proposal_timeout)
-        self._woken = threading.Event()
         self.add_thread("commands", self._main)
-
-    def wake(self) -> None:
-        self._woken.set()
-
-    def ask_to_stop(self) -> None:
-        super().ask_to_stop()
-        self.wake()
 
     def _main(self, set_status: Callable[[str], None]) -> None:
         connection: Any = connections[self._alias]
         while not self.stopping.is_set():
-            self._woken.clear()
             try:
                 while self._keeper.is_primary and not self.stopping.is_set() and (entries := self._queued(connection)):
                     for entry in entries:
@@ -83,7 +73,7 @@ class CommandRunner(Component):
                 self.stopping.wait(RETRY_INTERVAL)
                 continue
             set_status("waiting for commands")
-            self._woken.wait()
+            self.wait_for_work()
         connection.close()
 
     @staleness.local_reads()
@@ -119,7 +109,8 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
     run.commands.append(context)
 
     def function() -> Result:
-        for owner in (connection, connection.connection):  # a lost connection would have it run again forever
+        # A command that closes its connection would look like an outage, and be retried forever.
+        for owner in (connection, connection.connection):
             refuse_close_in_commands(owner)
         applying.command = context
         try:

@@ -17,9 +17,9 @@ from typing import Any, Final
 
 from django.db import connections
 
-from raftlog.cluster.ask import ask
-from raftlog.cluster.reach import MAX_TIMEOUT, in_parallel
-from raftlog.conf import Settings, parse_address
+from raftlog.cluster.ask import ask, in_parallel
+from raftlog.cluster.reach import MAX_TIMEOUT
+from raftlog.conf import Settings, SettingsError, parse_address
 
 DESCRIBE: Final = "describe_database_server"
 TRY: Final = "try_database_servers"
@@ -45,7 +45,10 @@ def describe(settings: Settings, timeout: float) -> Found:
 
     from raftlog.backends.postgresql import pooling
 
-    found = _inspect(_own_parameters(settings) | pooling.direct_parameters(), timeout)
+    try:
+        found = _inspect(_own_parameters(settings) | pooling.direct_parameters(), timeout)
+    except SettingsError as error:
+        found = {"error": str(error).strip()}
     if found["error"]:
         return found
     address = pooling.published_address(settings.database)
@@ -64,8 +67,8 @@ def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float
     from raftlog.backends.postgresql import pooling
 
     own, timeout = _own_parameters(settings), min(timeout, MAX_TIMEOUT)
-    calls = {name: partial(_inspect, pooling.parameters_for(own, each), timeout) for name, each in addresses.items()}
-    found = in_parallel(calls, timeout + 1)
+    parameters = {name: pooling.parameters_for(own, each) for name, each in addresses.items()}
+    found = in_parallel(lambda name: _inspect(parameters[name], timeout), addresses, timeout + 1)
     return {name: found.get(name, {"error": "the connection timed out"}) for name in addresses}
 
 
@@ -94,10 +97,10 @@ def survey(settings: Settings, members: Mapping[str, str], timeout: float) -> tu
             return (describe if request == DESCRIBE else try_servers)(settings, timeout=timeout, **arguments)
         return ask(settings, request, {"timeout": timeout, **arguments}, target=members[node_id], timeout=timeout + 2)
 
-    servers = in_parallel({name: partial(on, name, DESCRIBE) for name in members}, 2 * timeout + 2)
+    servers = in_parallel(lambda name: on(name, DESCRIBE), members, 2 * timeout + 2)
     addresses = {name: server["address"] for name, server in servers.items() if not server["error"]}
     others = {name: {other: each for other, each in addresses.items() if other != name} for name in sorted(servers)}
-    tried = in_parallel({name: partial(on, name, TRY, addresses=each) for name, each in others.items()}, timeout + 3)
+    tried = in_parallel(lambda name: on(name, TRY, addresses=others[name]), others, timeout + 3)
     return servers, {name: {by: tried[by][name] for by in sorted(tried) if by != name} for name in addresses}
 
 

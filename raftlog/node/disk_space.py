@@ -23,10 +23,9 @@ from raftlog.cluster.ask import PEER_TIMEOUT
 from raftlog.conf import Settings
 from raftlog.consensus.entries import FILE
 from raftlog.exceptions import NotProposed, SnapshotError
-from raftlog.runtime.component import Component, request
+from raftlog.runtime.component import AskPeer, Component, request
 from raftlog.runtime.ports import APPLIED, RequiredSpace
 from raftlog.runtime.server import RaftServer
-from raftlog.snapshots.pull import Ask
 from raftlog.snapshots.space import existing_directory, require_space
 from raftlog.state_machine.files.change import FileChange, encode_change
 from raftlog.transport.service import DeferredRequest
@@ -39,7 +38,7 @@ Done = Callable[[Any], None]
 class DiskSpace(Component):
     """Runs the `uploads` thread, which discards abandoned uploads."""
 
-    def __init__(self, settings: Settings, service: RaftServer, ask: Ask) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service

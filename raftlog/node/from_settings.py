@@ -8,7 +8,6 @@ from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log import RaftLog
 from raftlog.consensus.settings import RaftSettings
-from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS
 from raftlog.state_machine.commands.registry import autodiscover, registry
 
 STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
@@ -49,6 +48,6 @@ def known_commands() -> dict[str, list[int]]:
     """The commands that this node can apply: name -> versions."""
     autodiscover()
     commands: dict[str, list[int]] = {}
-    for name, version in [*registry.known(), IDEMPOTENCY_KEYS]:
+    for name, version in registry.known():
         commands.setdefault(name, []).append(version)
     return commands

@@ -31,15 +31,11 @@ KINDS: Final = {
 }
 
 
-def leader_after(event: events.Event, node_id: str) -> tuple[str, int] | None:
-    """Return the (leader ID, term) that this node knows after `event`, or None if the event does not reveal it."""
+def leader_after(event: events.Event, node_id: str) -> str:
+    """Return the leader that `event` reveals to the node `node_id`, or ""."""
     if isinstance(event, events.BecameLeader):
-        return node_id, event.term
-    if isinstance(event, events.LeaderFound | events.BecameFollower):
-        return event.leader_id, event.term
-    if isinstance(event, events.SteppedDown | events.BecamePreCandidate | events.BecameCandidate):
-        return "", event.term
-    return None
+        return node_id
+    return event.leader_id if isinstance(event, events.LeaderFound | events.BecameFollower) else ""
 
 
 class Batch(NamedTuple):
@@ -70,7 +66,7 @@ class History:
 
     def note_event(self, event: events.Event) -> None:
         if kind := KINDS.get(type(event)):
-            leader, _ = leader_after(event, self._node_id) or ("", 0)
+            leader = leader_after(event, self._node_id)
             noted = {"at": clock.wall_microseconds() / 1e6, "term": event.term, "kind": kind}
             with self._lock:
                 if leader and (leader, event.term) != self._leader:

@@ -20,7 +20,7 @@ from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, REQUES
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from raftlog.runtime.component import Component, request
+from raftlog.runtime.component import AskPeer, Component, request
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.postgresql import connected
 
@@ -29,8 +29,6 @@ CATCH_UP_WITHIN: Final = 60.0  # seconds
 PEER_TIMEOUT: Final = 3.0  # seconds
 POLL: Final = 0.05  # seconds
 
-AskPeer = Callable[[str, str, dict[str, Any], float], Any]
-
 
 class IndexBuilder(Component):
     """Builds one index at a time, because schema changes exclude each other. A new request replaces an older one."""
@@ -38,7 +36,7 @@ class IndexBuilder(Component):
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias, self._state, self._ask = settings.database, service.state, ask
-        self._changed = threading.Condition()  # protects the fields below
+        self._lock = threading.Lock()  # protects the fields below
         self._build: Build | None = None
         self._answer = ""
         self._asked_at = clock.monotonic()
@@ -48,10 +46,10 @@ class IndexBuilder(Component):
     def _requested(self, arguments: dict[str, Any]) -> dict[str, str]:
         """Start the "build" unless that has been done. Return the answer of this node, or those from "everywhere"."""
         build = msgspec.convert(arguments["build"], Build)
-        with self._changed:
+        with self._lock:
             if build != self._build:
                 self._build, self._answer = build, BUILDING
-                self._changed.notify()
+                self.wake()
             self._asked_at = clock.monotonic()
             answers = {self._node_id: self._answer}
         for peer in list(self._state.peers) if arguments.get("everywhere") else ():
@@ -61,41 +59,36 @@ class IndexBuilder(Component):
                 answers[peer] = str(error)
         return answers
 
-    def ask_to_stop(self) -> None:
-        super().ask_to_stop()
-        with self._changed:
-            self._changed.notify()
-
     def _main(self, set_status: Callable[[str], None]) -> None:
         while True:
             set_status("waiting for an index to build")
-            with self._changed:
-                self._changed.wait_for(lambda: self._answer == BUILDING or self.stopping.is_set(), ABANDONED_AFTER)
-                build = self._build if self._answer == BUILDING else None
-            if self.stopping.is_set():
+            if not self.wait_for_work(ABANDONED_AFTER):
                 return
+            with self._lock:
+                build = self._build if self._answer == BUILDING else None
             if build is not None:
                 set_status("building an index")
                 answer = self._run(build)
-                with self._changed:
+                with self._lock:
                     self._answer = answer if build == self._build else self._answer
             elif self._is_abandoned():
-                with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:  # or the next time
+                # If the table is in use, the lock times out and the next iteration tries again.
+                with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:
                     connection.execute("SET lock_timeout = 100")  # all other users of the table wait behind it
                     drop_unfinished(connection)
 
     def _is_abandoned(self) -> bool:
         return clock.monotonic() - self._asked_at >= ABANDONED_AFTER
 
-    def _goes_on(self, build: Build) -> bool:
+    def _is_still_wanted(self, build: Build) -> bool:
         """Pause, and return whether the index is still wanted."""
         return not self.stopping.wait(POLL) and build == self._build and not self._is_abandoned()
 
     def _run(self, build: Build) -> str:
         """Return "" if the index is valid, and otherwise the reason."""
-        gives_up_at = clock.monotonic() + CATCH_UP_WITHIN
+        deadline = clock.monotonic() + CATCH_UP_WITHIN
         while self._state.raft.last_applied < build.after:
-            if not self._goes_on(build) or clock.monotonic() > gives_up_at:
+            if not self._is_still_wanted(build) or clock.monotonic() > deadline:
                 return f"it has not applied entry {build.after} yet"
         try:
             with connected(self._alias) as connection:
@@ -103,7 +96,7 @@ class IndexBuilder(Component):
                 raw = connection.pgconn
                 raw.send_query(build.sql.encode())
                 while raw.flush() or raw.is_busy():
-                    if not self._goes_on(build):
+                    if not self._is_still_wanted(build):
                         connection.cancel()
                         connection.close()
                         return "the build was cancelled"

@@ -25,8 +25,3 @@ def note_members(storage: Storage, raft: Raft) -> None:
     # The database must also have all that former members have committed.
     if configuration.servers.keys() == {raft.node_id} and index <= raft.last_applied:
         mark(Path(storage.directory), ALONE)
-
-
-def note_peer(storage: Storage) -> None:
-    """Call this before connecting to a peer, whose host could otherwise commit unnoticed. Raises OSError."""
-    unmark(storage.filesystem, storage.directory, ALONE)

@@ -62,6 +62,7 @@ from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
+from raftlog.storage.markers import ALONE, unmark
 from raftlog.storage.raft_log import load_raft_log
 from raftlog.storage.verify import Finding
 from raftlog.transport.client_messages import MAX_WAITING_PROPOSALS
@@ -217,7 +218,8 @@ class Node:
         self._storage.close()
 
     def _channel_to(self, peer: str) -> PeerChannel:
-        markers.note_peer(self._storage)
+        # Once a peer is connected, its host can commit without this one noticing, so reads must ask the leader.
+        unmark(self._storage.filesystem, self._storage.directory, ALONE)
         return (self._channel_factory or self._websockets)(peer)
 
     @property
@@ -421,7 +423,7 @@ class Node:
             finding,
             extra=log_fields("damage_found", node=self.settings.node_id, reason=str(finding)),
         )
-        self.service.state.note_damage(str(finding))
+        self.service.state.prefer_other_leader("damaged", f"its log is damaged: {finding}")
         signals.send_logged(signals.damage_found, logger, sender=self, finding=finding)
 
     def _has_connected(self, remote: RemoteHello) -> None:

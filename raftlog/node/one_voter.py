@@ -18,8 +18,7 @@ import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.client.waits import Causes, ProcessReport, WaitEvent
-from raftlog.cluster.ask import connect, is_listening, status_from_data
-from raftlog.cluster.report import NodeStatus
+from raftlog.cluster.ask import connect, is_listening
 from raftlog.conf import Settings
 from raftlog.consensus.entries import KEY
 from raftlog.consensus.raft import Raft
@@ -35,7 +34,6 @@ from raftlog.runtime.server import RaftServer
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.interest import Interest
 from raftlog.storage.markers import ALONE, SEVERAL_VOTERS, is_marked
-from raftlog.transport.client import NodeClient
 from raftlog.transport.client_messages import RequestFailed
 
 logger = logging.getLogger("raftlog.node")
@@ -73,11 +71,8 @@ class HostProposer:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
-        self._client = self._new_client()
+        self._client = connect(self.settings)
         self._start_over()
-
-    def _new_client(self) -> NodeClient:
-        return connect(self.settings)
 
     def _start_over(self) -> None:
         """Reset the state, at startup and in a forked child, which has neither the parent's node nor its threads."""
@@ -251,11 +246,6 @@ class HostProposer:
                 self._write_locks.remove(use)
                 self._used_at = clock.monotonic()
 
-    def status(self) -> NodeStatus:
-        with self._changed:
-            node = self._node
-        return node.status() if node is not None else status_from_data(self._client.status())
-
     def leave(self, timeout: float = STOP_TIMEOUT) -> None:
         """Stop the node if it is running in this process. Blocks until the data directory is released."""
         with self._changed:
@@ -270,7 +260,7 @@ class HostProposer:
     def stop_threads(self) -> None:
         """Stop the node in this process, and disconnect from `raft run`. The next call starts or connects again."""
         self.leave()
-        client, self._client = self._client, self._new_client()
+        client, self._client = self._client, connect(self.settings)
         client.close()
 
     def before_fork(self) -> None:

@@ -7,7 +7,6 @@ the old primary to let its transactions finish. An election therefore ends no tr
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -26,7 +25,7 @@ from raftlog.consensus.raft import Raft
 from raftlog.exceptions import RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.component import Component, request
+from raftlog.runtime.component import AskPeer, Component, request
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import decode_recent
@@ -50,8 +49,6 @@ ANSWER_TIME: Final = 0.3  # seconds in which a live primary acknowledges a new l
 SERVER_TIMEOUT: Final = 5.0  # seconds in which this host's server must answer
 MAX_ABORTED: Final = 100  # transactions in one epoch. Every apply transaction writes their list
 
-AskPeer = Callable[[str, str, dict[str, Any], float], Any]
-
 
 class PrimaryKeeper(Component):
     """The `primary` thread owns all fields. Other threads read `primary` without a lock."""
@@ -65,13 +62,12 @@ class PrimaryKeeper(Component):
         self._parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
         self._address = published_address(settings.database)
         self._log = ServerLog(service, timeout=1.0)
-        self._woken = threading.Event()
         self._gate: Gate | None = None
         self._own = ""  # the schema of raftlog's tables
         self._checked_at = 0.0
         self._problem = ""
         self._leads_since = 0, 0.0  # the last term in which it was ready to take over, and when that began
-        self._drain_at = 0.0  # not before
+        self._drain_at = 0.0  # the earliest time for the next attempt to drain, because new transactions run in between
         self.add_thread("primary", self._main)
 
     @property
@@ -81,19 +77,13 @@ class PrimaryKeeper(Component):
     def status(self) -> dict[str, Any]:
         return {"primary": self.primary and msgspec.structs.asdict(self.primary)}
 
-    def wake(self) -> None:
-        self._woken.set()
-
-    def ask_to_stop(self) -> None:
-        super().ask_to_stop()
-        self.wake()
-
     def hand_over(self, timeout: float) -> None:
         """Before the node stops, wait until another member is the primary, because open transactions need this one."""
         deadline = clock.monotonic() + timeout
         if self.is_primary and not self._problem and self._service.best_successor():
-            self._state.note_busy("it is stopping")
-        while self.is_primary and clock.monotonic() < deadline and (self._state.busy or not self._leads()):
+            self._state.prefer_other_leader("busy", "it is stopping")
+        reasons = self._state.reasons_not_to_lead
+        while self.is_primary and clock.monotonic() < deadline and (reasons["busy"] or not self._leads()):
             self.wake()
             clock.sleep(SHORT_INTERVAL)
 
@@ -116,7 +106,6 @@ class PrimaryKeeper(Component):
         try:
             while not self.stopping.is_set():
                 set_status("checking this host's server")
-                self._woken.clear()
                 problem, is_urgent = "", False
                 try:
                     is_urgent = self._check()
@@ -124,10 +113,10 @@ class PrimaryKeeper(Component):
                     problem = f"its database is unavailable: {str(error).strip()}"
                     self._disconnect()
                 if bool(problem) != bool(self._problem):
-                    self._state.note_database_unavailable(problem)
+                    self._state.prefer_other_leader("database_unavailable", problem)
                 self._problem = problem
                 set_status("waiting for a change of leader")
-                self._woken.wait(SHORT_INTERVAL if is_urgent else INTERVAL)
+                self.wait_for_work(SHORT_INTERVAL if is_urgent else INTERVAL)
         finally:
             self._disconnect()
 
@@ -136,7 +125,7 @@ class PrimaryKeeper(Component):
             self._gate.connection.close()
             self._gate = None
 
-    def _give_up_on_server(self) -> None:
+    def _check_server_timeout(self) -> None:
         if clock.monotonic() - self._checked_at > SERVER_TIMEOUT:
             raise psycopg.OperationalError(f"it has not answered for {SERVER_TIMEOUT:g} s")
 
@@ -145,7 +134,7 @@ class PrimaryKeeper(Component):
         self._checked_at = clock.monotonic()
         if self._gate is None:
             connection = self._connect()
-            connection.watch = self._give_up_on_server
+            connection.watch = self._check_server_timeout
             self._gate, self._own = Gate(connection), quoted(own_schema(connection.cursor()))
         gate, before = self._gate, self.primary
         ((versions,),) = gate.connection.execute(f"SELECT versions FROM {self._own}.raftlog_appliedindex".encode())

@@ -11,9 +11,7 @@ import asyncio
 import hmac
 import json
 import math
-import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from typing import Any, Final, Generic, TypeVar
 
 from raftlog.client.answer import PendingAnswer
@@ -23,6 +21,7 @@ from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
 from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
 from raftlog.node.readiness import Obstacle, obstacles_in
+from raftlog.runtime.threads import in_background
 from raftlog.transport.consumers import ASGIApplication, Receive, Send
 
 TIMEOUT: Final = 2.5  # seconds for a probe
@@ -115,8 +114,7 @@ class Probes:
 class SharedCall(Generic[Result]):
     """Runs a blocking function for the tasks of one event loop. Tasks that ask while it runs share its result.
 
-    Neither a flood of probes nor a hung database can therefore pile up threads. The thread is a daemon, unlike those of
-    an executor, so that it cannot keep the process from exiting.
+    Neither a flood of probes nor a hung database can therefore pile up threads.
     """
 
     def __init__(self, function: Callable[[], Result]) -> None:
@@ -126,14 +124,6 @@ class SharedCall(Generic[Result]):
     async def result(self, timeout: float) -> Result:
         """Raises TimeoutError after `timeout` seconds, and whatever the function raises."""
         if self._running is None or self._running.done():
-            call: Future[Result] = Future()
-            self._running = asyncio.wrap_future(call)
-            threading.Thread(target=self._run, args=(call,), name="raftlog-probe", daemon=True).start()
+            self._running = asyncio.wrap_future(in_background("probe", self._function))
         async with asyncio.timeout(timeout):
             return await asyncio.shield(self._running)
-
-    def _run(self, call: Future[Result]) -> None:
-        try:
-            call.set_result(self._function())
-        except BaseException as error:  # noqa: BLE001  (result() raises it)
-            call.set_exception(error)

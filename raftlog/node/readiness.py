@@ -52,14 +52,14 @@ class Readiness(Component):
         self.follow_marker({})
 
     def status(self) -> dict[str, Any]:
-        is_drained = bool(self._service.state.drained)
+        is_drained = bool(self._service.state.reasons_not_to_lead["drained"])
         return {"drained": is_drained, "warnings": [IS_DRAINED] * is_drained}
 
     @request("follow_drain_marker")
     def follow_marker(self, arguments: dict[str, Any]) -> None:
         is_drained = is_marked(self._settings.data_dir, DRAINED)
-        if is_drained != bool(self._service.state.drained):
-            self._service.state.note_drained("its host is drained" if is_drained else "")
+        if is_drained != bool(self._service.state.reasons_not_to_lead["drained"]):
+            self._service.state.prefer_other_leader("drained", "its host is drained" if is_drained else "")
             if is_drained:
                 logger.info("%s is drained", self._node_id, extra=log_fields("drained", node=self._node_id))
             else:

@@ -11,14 +11,14 @@ from typing import Any
 from raftlog.conf import Settings
 from raftlog.node.files import Files
 from raftlog.runtime import snapshots
-from raftlog.runtime.component import Component, Request, requests_of
+from raftlog.runtime.component import AskPeer, Component, Request, requests_of
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots import incoming
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.heal import Healing, refuse_lost
 from raftlog.snapshots.make import estimated_size, install_into, make_durable, make_snapshot, space_to_install
-from raftlog.snapshots.pull import Ask, Puller
+from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.tally import Tally
 from raftlog.snapshots.unreplicated import refuse_unreplicated
@@ -42,7 +42,7 @@ class Snapshots(Component):
         storage: Storage,
         service: RaftServer,
         machine: DatabaseStateMachine,
-        ask: Ask,
+        ask: AskPeer,
         find_edits: Callable[[], str],
         files: Files,
     ) -> None:

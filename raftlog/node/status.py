@@ -15,6 +15,7 @@ from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.peer import Peer
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
+from raftlog.state_machine.apply import DatabaseStateMachine
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeStatus:
@@ -52,8 +53,8 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
         problems = [f"the disk is full: {state.disk_full}"] if state.disk_full else []
         if state.disk_stalled:
             problems.append(state.disk_stalled)
-        if state.damaged:
-            problems.append(f"{state.damaged}. Stop this node, and run `manage.py raft repair`")
+        if damaged := state.reasons_not_to_lead["damaged"]:
+            problems.append(f"{damaged}. Stop this node, and run `manage.py raft repair`")
         if raft.recovery_id:
             problems.append(describe_recovery(raft))
         if state.not_serving:
@@ -65,14 +66,10 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
                 f"the database has applied entry {raft.last_applied}, and the log begins after entry "
                 f"{raft.log.base.index}: a snapshot is needed"
             )
-    last_error = getattr(machine, "last_error", "")
-    if last_error:
-        problems.append(f"apply: {last_error}")
-    waits_for = getattr(machine, "waits_for", None)
-    if waits_for is not None and (reason := waits_for()):
-        problems.append(f"apply: {reason}")
+    if isinstance(machine, DatabaseStateMachine):
+        problems += [f"apply: {text}" for text in (machine.last_error, machine.waits_for()) if text]
+        status.database = machine.release
     status.problems = problems
-    status.database = getattr(machine, "release", "")
     status.threads = {
         thread.name: {
             "doing": thread.doing,

@@ -11,7 +11,7 @@ from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime.component import Component, request
 from raftlog.runtime.server import RaftServer
-from raftlog.snapshots.make import run_upkeep, vacuum
+from raftlog.snapshots.make import vendor_module
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
@@ -27,17 +27,12 @@ class Upkeep(Component):
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
         self._machine = machine
-        # Guards the two fields below, and is notified when a statement is due or the node stops.
-        self._lock = threading.Condition()
+        self._vendor = vendor_module(machine.alias)
+        self._lock = threading.Lock()  # guards the two fields below
         self._due: dict[UpkeepStatement, None] = {}  # in order. A node that catches up runs each only once
         self._vacuum: dict[str, Any] | None = None  # the state of the latest vacuum; replaced as a whole
         machine.on_upkeep = self._add
         self.add_thread("upkeep", self._main)
-
-    def ask_to_stop(self) -> None:
-        with self._lock:
-            super().ask_to_stop()
-            self._lock.notify()
 
     def status(self) -> dict[str, Any]:
         latest = self._vacuum
@@ -57,16 +52,16 @@ class Upkeep(Component):
                 self._machine.chores.append(self._run_vacuum)
 
     def _run_vacuum(self) -> None:
-        self._state.note_busy(VACUUMING)
+        self._state.prefer_other_leader("busy", VACUUMING)
         try:
-            before, after = vacuum(self._machine.alias, self._on_progress)
+            before, after = self._vendor.vacuum(self._machine.alias, self._on_progress)
             result = {"bytes_before": before, "bytes": after, "error": ""}
             fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
             logger.info("%s: vacuumed the database from %d to %d bytes", self._node_id, before, after, extra=fields)
         except (SnapshotError, OSError) as error:
             result = {"error": str(error)}
         finally:
-            self._state.note_busy("")
+            self._state.prefer_other_leader("busy", "")
         self._vacuum = {"is_over": True, **result}
 
     def _on_progress(self, done: int, total: int) -> None:
@@ -83,19 +78,19 @@ class Upkeep(Component):
         if statement.origin != self._node_id:
             with self._lock:
                 self._due[statement] = None
-                self._lock.notify()
+            self.wake()
 
     def _main(self, set_status: Callable[[str], None]) -> None:
-        while True:
-            set_status("waiting for an ANALYZE or VACUUM of another host")
+        while not self.stopping.is_set():
+            if not self._due:
+                set_status("waiting for an ANALYZE or VACUUM of another host")
+                self.wait_for_work()
+                continue
             with self._lock:
-                self._lock.wait_for(lambda: self._due or self.stopping.is_set())
-                if self.stopping.is_set():
-                    return
                 del self._due[statement := next(iter(self._due))]
             set_status(f"running {statement.sql}")
             try:
-                run_upkeep(self._machine.alias, statement, self._raise_if_stopping)
+                self._vendor.run_upkeep(self._machine.alias, statement, self._raise_if_stopping)
             except SnapshotError as error:
                 logger.warning(
                     "%s: %s. Run the statement again, or leave the work to autovacuum",

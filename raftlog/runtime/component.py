@@ -7,12 +7,14 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from raftlog.runtime import clock
-from raftlog.runtime.threads import NodeThread, SetStatus
+from raftlog.runtime.threads import NodeThread, OnDeath, SetStatus
 
 STEP_TIMEOUT: Final = 3600.0  # seconds; building an index or a snapshot of a large database is one step
 
 # A handler that clients and peers call by name. Its arguments and result are plain data.
 Request = Callable[[dict[str, Any]], Any]
+# Sends a request to a peer, like cluster.ask.Connections.ask(): (peer, name, arguments, timeout) -> response.
+AskPeer = Callable[[str, str, dict[str, Any], float], Any]
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 
@@ -35,11 +37,12 @@ def requests_of(answering: object) -> dict[str, Request]:
 class Component:
     """Call start(), ask_to_stop() and join() once each, in this order. Call the other methods from any thread."""
 
-    def __init__(self, node_id: str, on_death: Callable[[str, BaseException], None]) -> None:
+    def __init__(self, node_id: str, on_death: OnDeath) -> None:
         self.threads: list[NodeThread] = []  # add_thread() fills it before start(), so it needs no lock
         self._step_timeouts: dict[NodeThread, float] = {}
         # Set by ask_to_stop(). Each thread ends soon after that.
         self.stopping = threading.Event()
+        self._woken = threading.Event()
         self._node_id = node_id
         self._on_death = on_death
 
@@ -67,6 +70,18 @@ class Component:
 
     def ask_to_stop(self) -> None:
         self.stopping.set()
+        self.wake()
+
+    def wake(self) -> None:
+        """End the current or next wait_for_work()."""
+        self._woken.set()
+
+    def wait_for_work(self, timeout: float | None = None) -> bool:
+        """Wait for wake(), in only one of the threads. Returns False if the component is stopping."""
+        if not self.stopping.is_set():
+            self._woken.wait(timeout)
+        self._woken.clear()
+        return not self.stopping.is_set()
 
     def join(self, timeout: float) -> list[str]:
         """Wait until the threads have ended. Returns the names of those that did not within `timeout` seconds."""

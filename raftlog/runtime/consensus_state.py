@@ -50,7 +50,7 @@ from raftlog.runtime import clock, ports
 from raftlog.runtime.apply_pace import ApplyPace
 from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.files import FileProgress
-from raftlog.runtime.log_writer import LogWriter
+from raftlog.runtime.log_writer import Impairment, LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
 from raftlog.runtime.proposals import Proposals
@@ -387,25 +387,11 @@ class ConsensusState(LogWriter):
             deferred = self._end_callers(error, reason) + self.process_ready(now, wake=self.peers)
         run(deferred)
 
-    def note_damage(self, damage: str) -> None:
-        """Record that this node's log is corrupt on disk, so that another voter leads. Monitor: takes it."""
-        self._prefer_other_leader("damaged", f"its log is damaged: {damage}")
+    def prefer_other_leader(self, cause: Impairment, reason: str) -> None:
+        """Have another voter lead, until a call with the same cause and the reason "". Monitor: takes it."""
 
-    def note_busy(self, work: str) -> None:
-        """Have another voter lead during this work, until a call with "". Monitor: takes it."""
-        self._prefer_other_leader("busy", work)
-
-    def note_database_unavailable(self, reason: str) -> None:
-        """Have another voter lead while the database server is down, until a call with "". Monitor: takes it."""
-        self._prefer_other_leader("database_unavailable", reason)
-
-    def note_drained(self, reason: str) -> None:
-        """Have another voter lead while the host is out of service, until a call with "". Monitor: takes it."""
-        self._prefer_other_leader("drained", reason)
-
-    def _prefer_other_leader(self, field: str, reason: str) -> None:
         def note(raft: Raft, now: float) -> None:
-            setattr(self, field, reason)
+            self.reasons_not_to_lead[cause] = reason
             if not (self.disk_full or self.disk_stalled):
                 raft.set_ineligible(self.reason_not_to_lead, now, takes_entries=True)
 

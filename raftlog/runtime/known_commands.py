@@ -24,9 +24,6 @@ Commands = Mapping[str, Sequence[int]]
 
 _SHOWN: Final = 10  # the maximum number of commands that the status lists per member
 
-# A node lists this among its commands if it supports idempotency keys for commands.
-IDEMPOTENCY_KEYS: Final = ("raftlog.idempotency_keys", 1)
-
 
 class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
     """state_machine.codec.CommandBody, decoded only as far as this file needs it."""
@@ -64,7 +61,7 @@ class KnownCommands:
         self._known = {node_id: _pairs(commands) for node_id, commands in remembered.items()}
         self._known[raft.node_id] = _pairs(own)
         # (name, version) -> why it cannot be proposed, or "" if it can. This cache is valid for `_configuration`.
-        # _reason() fills it. hear() clears it, as does refusal() after a membership change.
+        # refusal() fills it, and clears it after a membership change. hear() clears it too.
         self._reasons: dict[tuple[str, int], str] = {}
         self._configuration = raft.configuration
 
@@ -90,10 +87,7 @@ class KnownCommands:
         if self._configuration is not self._raft.configuration:
             self._configuration = self._raft.configuration
             self._reasons = {}
-        reason = self._reason((body.name, body.version))
-        return reason or (self._reason(IDEMPOTENCY_KEYS) if bytes(body.keyed) else "")
-
-    def _reason(self, command: tuple[str, int]) -> str:
+        command = body.name, body.version
         reason = self._reasons.get(command)
         if reason is None:
             reason = self._reasons[command] = self._find_reason(command)
@@ -106,12 +100,8 @@ class KnownCommands:
             lacking = [own]
         if not lacking:
             return ""
-        if command == IDEMPOTENCY_KEYS:
-            what = "idempotency keys of commands are"
-        else:
-            what = f"the command {command[0]!r} version {command[1]} is"
         return (
-            f"{what} not known to {' and '.join(lacking)}; deploy the "
+            f"the command {command[0]!r} version {command[1]} is not known to {' and '.join(lacking)}; deploy the "
             "code that defines it there and restart the node, or remove the host if it is permanently gone"
         )
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from math import inf
+from typing import Literal, get_args
 
 from raftlog.consensus.log import UnstableEntries
 from raftlog.consensus.messages import AppendEntries, Heartbeat
@@ -25,6 +26,8 @@ from raftlog.runtime.ports import PeerMessage
 from raftlog.storage.interface import LogStore
 
 logger = logging.getLogger("raftlog.consensus")
+
+Impairment = Literal["damaged", "database_unavailable", "busy", "drained"]
 
 
 class LogWriter:
@@ -50,14 +53,9 @@ class LogWriter:
         # problem in `disk_stalled`. end_log_write() clears both.
         self.log_write_began_at = inf
         self.disk_stalled = ""
-        # The scrubber's newest finding, or "" (note_damage()). A damaged node leads only if no other one can.
-        self.damaged = ""
-        # Long work that keeps this node from applying entries, or "" (note_busy()). It has the same effect.
-        self.busy = ""
-        # Why the database server cannot be used, or "" (note_database_unavailable()). It has the same effect.
-        self.database_unavailable = ""
-        # Set while the host is out of service (note_drained()). It has the same effect.
-        self.drained = ""
+        # Why another voter should lead if it can, or "" for each cause: the scrubber has found damage, the database
+        # server is down, long work delays apply, or the host is out of service. Changes: prefer_other_leader().
+        self.reasons_not_to_lead: dict[Impairment, str] = dict.fromkeys(get_args(Impairment), "")
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
         self.arrivals: dict[str, float] = {}
         # The same, for messages that only a leader sends. A deposed leader still requests votes and answers reads,
@@ -69,7 +67,7 @@ class LogWriter:
     @property
     def reason_not_to_lead(self) -> str:
         """Why another voter should lead although this one accepts entries, or "". Monitor: held."""
-        return self.damaged or self.database_unavailable or self.busy or self.drained
+        return next(filter(None, self.reasons_not_to_lead.values()), "")
 
     def arrived(self, message: PeerMessage, at: float) -> None:
         """Record when a message arrived (rule: one disk writer). Monitor: not needed."""

@@ -103,12 +103,11 @@ class StateMachine(Protocol):
     def close(self) -> None: ...
 
 
-class MaintenanceHooks(Protocol):
-    """Keeps a state machine in sync with its database. Called by the state machine thread, outside the monitor."""
+class MaintenanceHooks:
+    """Keeps a state machine in sync with its database, if any. Called by its thread, outside the monitor."""
 
     def notice_other_writers(self) -> None:
         """Called between batches. Raises DatabaseReplaced if the database is not the one that apply() wrote."""
-        return
 
     def recover(self, error: DatabaseReplaced) -> int:
         """Reopen the replaced database, and return the index of the last entry applied to it.
@@ -119,11 +118,11 @@ class MaintenanceHooks(Protocol):
 
     def caught_up(self) -> None:
         """Called when all known committed entries are applied, for the first time since startup or recover()."""
-        return
 
     @property
     def has_snapshot(self) -> bool:
         """Whether a snapshot is ready to install. Its entries are durable here or precede this node's log."""
+        return False
 
     def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
         """Replace the database's contents with the snapshot's.
@@ -132,12 +131,6 @@ class MaintenanceHooks(Protocol):
         installation failed, in which case the thread that pulled the snapshot has been informed.
         """
         return 0, []
-
-
-class NoMaintenance(MaintenanceHooks):
-    """Hooks that do nothing, for a state machine without a database."""
-
-    has_snapshot = False
 
 
 class PeerChannel(Protocol):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.runtime import clock
+from raftlog.runtime.backoff import RateLimit
 from raftlog.runtime.component import Component
 from raftlog.storage import Storage
 from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
@@ -29,9 +30,6 @@ class Scrubber(Component):
         bytes_per_second: int,
         on_finding: Callable[[Finding], None],
         on_death: Callable[[str, BaseException], None],
-        *,
-        first_delay: float = FIRST_DELAY,
-        pass_interval: float = PASS_INTERVAL,
     ) -> None:
         super().__init__(node_id, on_death)
         # Findings of this pass and the last one. The tuple is replaced, not changed, so any thread may read it.
@@ -40,10 +38,7 @@ class Scrubber(Component):
         self._storage = storage
         self._rate = bytes_per_second
         self._on_finding = on_finding
-        self._first_delay = first_delay
-        self._pass_interval = pass_interval
         self._read_bytes = self._total_bytes = 0  # of the present pass, or between passes of the last one
-        self._unwaited = 0.0  # seconds to wait for the pieces that were read since the last wait
         # The end time and results of the last complete pass, or None before the first.
         self._last_pass: dict[str, Any] | None = None
         self.add_thread("scrub", self._main)
@@ -61,7 +56,7 @@ class Scrubber(Component):
 
     def _main(self, set_status: Callable[[str], None]) -> None:
         set_status("waiting for its first pass")
-        delay = self._first_delay
+        delay = FIRST_DELAY
         while not self.stopping.wait(delay):
             began_at = clock.monotonic()
             if not self._pass(set_status):
@@ -75,31 +70,25 @@ class Scrubber(Component):
                 "findings": len(self.findings),
             }
             set_status("waiting for its next pass")
-            delay = max(0.0, self._pass_interval - seconds)
+            delay = max(0.0, PASS_INTERVAL - seconds)
 
     def _pass(self, set_status: Callable[[str], None]) -> bool:
         """Read everything once. False if it was asked to stop."""
         filesystem, directory, end = self._storage.filesystem, self._storage.directory, self._storage.log.durable_end
         self._read_bytes, self._total_bytes = 0, total_bytes(filesystem, directory, end)
         found: list[Finding] = []
+        limit = RateLimit(self._rate, clock.monotonic())
         for seen in check_directory(filesystem, directory, end):
             if not isinstance(seen, Finding):
                 self._read_bytes += seen.size
                 set_status(f"reading {seen.path}")
-                if not self._pace(seen.size):
+                if (delay := limit.delay(seen.size, clock.monotonic())) >= MIN_WAIT and self.stopping.wait(delay):
                     return False
             elif self._is_real(seen):
                 found.append(seen)
                 self._report(seen)
         self.findings = tuple(found)
         return not self.stopping.is_set()
-
-    def _pace(self, size: int) -> bool:
-        self._unwaited += size / self._rate
-        if self._unwaited < MIN_WAIT:
-            return True
-        wait, self._unwaited = self._unwaited, 0.0
-        return not self.stopping.wait(wait)
 
     def _is_real(self, finding: Finding) -> bool:
         storage = self._storage

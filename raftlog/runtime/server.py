@@ -83,7 +83,7 @@ class RaftServer:
         self.failed_by: BaseException | None = None
         self.machine = machine
         # node/snapshots.py or a test cluster replaces it before start(), if there is a database.
-        self.maintenance: ports.MaintenanceHooks = ports.NoMaintenance()
+        self.maintenance = ports.MaintenanceHooks()
         # Whether apply makes progress, rather than waiting for the database or a lock. The node sets it before start().
         self.is_applying: Callable[[], bool] = lambda: False
         self.check_space: Callable[[ports.RequiredSpace], str] = lambda space: ""  # see ports.Proposer

@@ -5,7 +5,8 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable
-from typing import Final
+from concurrent.futures import Future
+from typing import Final, TypeVar
 
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, staleness
@@ -18,6 +19,22 @@ WAITING: Final = ("wait", "not started", "ended", "died")
 OnDeath = Callable[[str, BaseException], None]
 # Starts a thread, given its name, its body, and a function that makes the body return when the node stops.
 StartThread = Callable[[str, Callable[[SetStatus], None], Callable[[], None]], None]
+
+T = TypeVar("T")
+
+
+def in_background(name: str, function: Callable[[], T]) -> Future[T]:
+    """Call `function` in a daemon thread. A hung call in an executor's thread would keep the process from exiting."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001  (result() raises it)
+            future.set_exception(error)
+
+    threading.Thread(target=run, name=f"raftlog-{name}", daemon=True).start()
+    return future
 
 
 class NodeThread:

@@ -17,7 +17,7 @@ from raftlog.consensus.raft import Raft
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.ports import Outcome
+from raftlog.runtime.ports import MaintenanceHooks, Outcome
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.tally import DONE, FAILED, Tally
 from raftlog.state_machine.apply import DatabaseStateMachine
@@ -41,8 +41,8 @@ class OfferedSnapshot:
 
 
 @dataclass
-class Healing:
-    """Implements runtime.ports.MaintenanceHooks. The state-machine thread calls everything but offer() and edits()."""
+class Healing(MaintenanceHooks):
+    """The state-machine thread calls everything but offer() and edits()."""
 
     _machine: DatabaseStateMachine
     _install: Install

@@ -39,7 +39,6 @@ from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.files.media import Media
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
-from raftlog.state_machine.transactions.write_set import UpkeepStatement
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
 # anything is copied. If it raises, no snapshot is created.
@@ -56,7 +55,7 @@ def make_snapshot(
     The database is read in a single transaction that does not block writers. Can be called from any thread. Raises
     SnapshotError, OSError, and whatever `describe` raises.
     """
-    vendor, target = _vendor(alias), Path(path)
+    vendor, target = vendor_module(alias), Path(path)
     part = target.with_name(f"{target.name}.part")
     begun: list[tuple[Position, LogBase]] = []
     hooks, data_dir = load_hooks(), load_settings().data_dir
@@ -129,7 +128,7 @@ def install_snapshot(
 
     Raises SnapshotError or OSError, in which case the database is unchanged unless the message says "was installed".
     """
-    vendor, source = _vendor(alias), Path(path)
+    vendor, source = vendor_module(alias), Path(path)
     header = verify_snapshot(source, lambda done, total: on_progress(done, 2 * total))
     check_installable(alias, source, header)
     with source.open("rb") as file:
@@ -154,7 +153,7 @@ def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_prog
     header = read_header(path)
     check_installable(alias, path, header)
     check_hooks(load_hooks(), header, path)
-    position = _vendor(alias).dry_run(alias, path, header, on_progress, is_live=is_live)
+    position = vendor_module(alias).dry_run(alias, path, header, on_progress, is_live=is_live)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}. Make a new one")
 
@@ -193,40 +192,23 @@ def make_durable(alias: str) -> int:
 
     Can be called from any thread. Raises SnapshotError, OSError.
     """
-    return int(_vendor(alias).make_durable(alias))
-
-
-def vacuum(alias: str, on_progress: Progress = ignore_progress) -> tuple[int, int]:
-    """Rewrite `DATABASES[alias]` without its free space, and return its size in bytes before and after.
-
-    This thread must have no transaction open on `alias`. Raises SnapshotError, OSError, which leave the rows intact.
-    """
-    before, after = _vendor(alias).vacuum(alias, on_progress)
-    return before, after
-
-
-def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
-    """Run a statement on PostgreSQL, calling `meanwhile` periodically, which may raise. Raises SnapshotError."""
-    _vendor(alias).run_upkeep(alias, statement, meanwhile)
+    return int(vendor_module(alias).make_durable(alias))
 
 
 def estimated_size(alias: str) -> Size:
     """Estimate the size of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
-    size: Size = _vendor(alias).estimated_size(alias)
+    size: Size = vendor_module(alias).estimated_size(alias)
     files = total_bytes(load_settings().data_dir)
     return size._replace(bytes=size.bytes + files, files=files)
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
     """Return the space that install_snapshot() takes besides the snapshot's own file, as far as it can be known."""
-    needs = list(_vendor(alias).space_to_install(alias, size._replace(bytes=max(size.bytes - size.files, 0))))
+    needs = list(vendor_module(alias).space_to_install(alias, size._replace(bytes=max(size.bytes - size.files, 0))))
     growth = size.files - total_bytes(load_settings().data_dir)
     return [*needs, (Path(settings.MEDIA_ROOT), growth)] if growth > 0 else needs
 
 
-def _vendor(alias: str) -> Any:
-    """Return the vendor module, sqlite.py or postgresql.py. Raises SnapshotError."""
-    name = connections[alias].vendor
-    if name not in ("sqlite", "postgresql"):
-        raise SnapshotError(f"DATABASES[{alias!r}] is {name}, but snapshots require sqlite or postgresql")
-    return importlib.import_module(f"raftlog.snapshots.{name}")  # imported lazily because psycopg is optional
+def vendor_module(alias: str) -> Any:
+    """Return the vendor module, sqlite.py or postgresql.py. It is imported late because psycopg is optional."""
+    return importlib.import_module(f"raftlog.snapshots.{connections[alias].vendor}")

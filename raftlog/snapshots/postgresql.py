@@ -362,12 +362,8 @@ def _source(alias: str) -> str:
 
 def _parameters(alias: str) -> dict[str, Any]:
     connection = connections[alias]
-    parameters = (
-        connection.get_connection_params()
-        | port_of(connection).direct_parameters()
-        | {"cursor_factory": psycopg.Cursor}
-    )
-    return {name: value for name, value in parameters.items() if name not in ("isolation", "pool")}
+    direct = port_of(connection).direct_parameters()
+    return {**connection.get_connection_params(), **direct, "cursor_factory": psycopg.Cursor}
 
 
 def _pg_dump(

@@ -31,11 +31,12 @@ from raftlog.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfer
 from raftlog.exceptions import NodeUnavailable, SnapshotError, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import snapshots
-from raftlog.runtime.component import request
+from raftlog.runtime.backoff import RateLimit
+from raftlog.runtime.component import AskPeer, request
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
-from raftlog.snapshots.incoming import About, Incoming, RateLimit
+from raftlog.snapshots.incoming import About, Incoming
 from raftlog.snapshots.serve import KEEP
 from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.snapshots.tally import DONE, FAILED, GIVEN_UP, Tally
@@ -50,10 +51,6 @@ CHUNK_TIME: Final = 0.5  # seconds' worth of data in one request, so that round 
 TIMEOUT: Final = 10.0  # seconds to wait for a response
 ATTEMPTS: Final = 3  # per request, before trying another peer
 SLOWEST: Final = 1 << 20  # bytes per second; a peer that is slower at a step of making a snapshot counts as stuck
-
-
-# cluster.ask.Connections.ask(): (peer, name, arguments, timeout) -> answer.
-Ask = Callable[[str, str, dict[str, Any], float], Any]
 
 
 class _Stopping(Exception):
@@ -71,7 +68,7 @@ class Puller:
         self,
         state: ConsensusState,
         healing: Healing,
-        ask: Ask,
+        ask: AskPeer,
         directory: Path,
         bytes_per_second: float,
         tally: Tally,

@@ -54,7 +54,7 @@ def looked(log, sizes, matches=lambda entry: True, last=None):
     """Make a page of the log up to `last`. Returns its indices, the lowest index it looked at, and the bytes read."""
     source = Source(sizes)
     reader = log.Reader(source, lambda table, digest: None, arguments=True)
-    entries, to = log.newest_within(reader, matches, 1, last or len(sizes), 8 * MIB)
+    entries, to = reader.newest(matches, 1, last or len(sizes), log.PAGE_ENTRIES, 8 * MIB)
     return [entry["index"] for entry in entries], to, source.bytes_read
 
 

@@ -217,10 +217,8 @@ def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, tmp_path, mon
     assert [snapshot.index for snapshot in store.snapshots()] == [2, 6]
     schedule.back_up_if_due()
     assert [snapshot.index for snapshot in store.snapshots()] == [2, 6]
-    newest = schedule.status()["backup"]["newest"]
-    assert (newest["name"], newest["index"]) == (store.snapshots()[-1].name, 6)
     path = tmp_path / "fetched"
-    store.fetch(newest["name"], path)
+    store.fetch(store.snapshots()[-1].name, path)
     assert verify_file(conf.load_settings(raw), path, lambda done, total: None).index == 6
     path.write_bytes(b"x" + path.read_bytes()[1:])
     with pytest.raises(BackupError):

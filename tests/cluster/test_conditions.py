@@ -6,6 +6,7 @@ import shlex
 import threading
 from pathlib import Path
 
+import msgspec
 import pytest
 from django.core.management import CommandError
 from django.test import override_settings
@@ -13,8 +14,8 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from raftlog import conf
-from raftlog.cluster.ask import status_from_data
 from raftlog.cluster.conditions import CONDITIONS, STOP, describe_condition
+from raftlog.cluster.report import NodeStatus
 from raftlog.cluster.status import collect, health, sentence
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import EntryBatch, Run
@@ -55,7 +56,7 @@ def report_of(config, reaches=None, **answers):
         answer = answers.get(places.get(address), "[Errno 111] Connection refused")
         if isinstance(answer, str):
             raise NodeUnavailable(f"the node at {address} cannot be reached: {answer}")
-        return status_from_data(answer)
+        return msgspec.convert(answer, NodeStatus)
 
     return collect(config, ask, probe=reaches and (lambda nodes: reaches))
 
@@ -363,7 +364,7 @@ def test_the_report_does_not_wait_for_a_question_that_hangs():
     def ask(address):
         if address == ADDRESSES["c"]:
             release.wait(30)
-        return status_from_data(status("b", role="leader") if address == ADDRESSES["b"] else status("a"))
+        return msgspec.convert(status("b", role="leader") if address == ADDRESSES["b"] else status("a"), NodeStatus)
 
     report = collect(settings(), ask, timeout=0.1)
     release.set()

@@ -3,12 +3,13 @@
 import io
 import json
 
+import msgspec
 import pytest
 from django.template import loader
 from rich.console import Console
 
 from raftlog import conf
-from raftlog.cluster.ask import status_from_data
+from raftlog.cluster.report import NodeStatus
 from raftlog.exceptions import NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.management.raft import status as module
@@ -48,7 +49,7 @@ def asking(local, **remote):
         found = local if target is None else remote.get({v: k for k, v in ADDRESSES.items()}[target])
         if found is None:
             raise NodeUnavailable("connection refused")
-        return status_from_data(found)
+        return msgspec.convert(found, NodeStatus)
 
     return ask
 

@@ -52,11 +52,11 @@ def test_an_error_in_a_signal_receiver_is_logged_and_other_receivers_run(node, c
 @pytest.mark.parametrize(
     ("event", "known"),
     [
-        (BecameLeader(3), ("a", 3)),
-        (LeaderFound(3, "b"), ("b", 3)),
-        (SteppedDown(4, "no majority"), ("", 4)),
-        (BecameCandidate(5), ("", 5)),
-        (VoteGranted(5, "b"), None),
+        (BecameLeader(3), "a"),
+        (LeaderFound(3, "b"), "b"),
+        (SteppedDown(4, "no majority"), ""),
+        (BecameCandidate(5), ""),
+        (VoteGranted(5, "b"), ""),
     ],
 )
 def test_leader_after_names_the_leader_that_an_event_shows(event, known):

@@ -68,7 +68,7 @@ def is_free(settings):
 def test_a_process_is_the_node_while_it_proposes_and_lets_go_when_it_is_idle(make, settings):
     proposer = make()
     assert propose(proposer).status == APPLIED
-    assert proposer.status().role == "leader"
+    assert proposer._node.status().role == "leader"
     wait_until(lambda: is_free(settings))
     second = propose(proposer)
     assert second.status == APPLIED

@@ -6,7 +6,7 @@ import pytest
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION, client_payload
 from raftlog.coordinator.lock_table import LockTable
-from raftlog.runtime.known_commands import IDEMPOTENCY_KEYS, KnownCommands
+from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import NOT_PROPOSED, ForwardProposals, ForwardResponse
 from raftlog.runtime.proposals import Proposals
@@ -140,16 +140,10 @@ def test_status_names_the_commands_that_a_member_lacks(known_commands):
     assert known_commands.lacking("a") == []
 
 
-def test_a_command_with_an_idempotency_key_is_appended_only_where_every_voter_heeds_keys(raft):
-    heeds = {IDEMPOTENCY_KEYS[0]: [IDEMPOTENCY_KEYS[1]]}
-    known_commands = KnownCommands(raft, Monitor(), NEW | heeds, {})
+def test_a_command_with_an_idempotency_key_is_appended_but_one_with_unknown_fields_is_not(known_commands):
     keyed = client_payload(
         COMMAND, SESSION, 1, 0, msgspec.msgpack.encode(["shop.buy", 1, {"item": 3}, ["", "key", b"d" * 16]])
     )
-    hear(known_commands, a=NEW | heeds, c=NEW)
-    assert known_commands.refusal(payload(2)) == ""
-    assert "idempotency keys of commands are not known to c" in known_commands.refusal(keyed)
-    hear(known_commands, c=NEW | heeds)
     assert known_commands.refusal(keyed) == ""
     unknown = client_payload(COMMAND, SESSION, 3, 0, msgspec.msgpack.encode(["shop.buy", 1, {}, None, "more"]))
     assert "command cannot be decoded" in known_commands.refusal(unknown)

@@ -23,7 +23,7 @@ from raftlog.runtime import clock, snapshots
 from raftlog.runtime.apply import StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.log_sync import log_sync_main
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, NoMaintenance
+from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, MaintenanceHooks
 from tests.runtime.cluster import ELECTION_TIMEOUT, Cluster
 from tests.runtime.scripted import ScriptedMonitor
 from tests.storage.memory import MemoryHardState, MemoryLog
@@ -90,12 +90,12 @@ def test_a_leader_whose_disk_is_full_hands_over_and_follows_once_there_is_room(c
 def test_a_leader_whose_database_is_unavailable_hands_over_and_stays_ineligible_until_it_is_back(cluster):
     leader = cluster.leader()
     state = cluster.servers[leader].state
-    state.note_database_unavailable("its database is down")
+    state.prefer_other_leader("database_unavailable", "its database is down")
     cluster.wait(lambda: leader not in cluster.leaders(), "leadership is handed over")
     cluster.propose(leader, cluster.payloads(1), timeout=30.0)
-    state.note_busy("")
+    state.prefer_other_leader("busy", "")
     assert cluster.raft(leader).ineligible == "its database is down"
-    state.note_database_unavailable("")
+    state.prefer_other_leader("database_unavailable", "")
     assert not cluster.raft(leader).ineligible
 
 
@@ -306,6 +306,6 @@ def test_apply_continues_if_a_snapshot_replaces_the_log_that_it_reads(leader):
         raise LogCompacted("entry 1 has been compacted: the log begins at 10")
 
     leader.log_store = Mock(read=read)
-    StateMachineThread(leader, machine, print, NoMaintenance(), print).round()
+    StateMachineThread(leader, machine, print, MaintenanceHooks(), print).round()
     assert raft.lacks_database
     assert not machine.apply.called

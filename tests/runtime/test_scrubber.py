@@ -43,20 +43,14 @@ def reports():
 
 
 @pytest.fixture
-def scrub(storage, reports):
+def scrub(storage, reports, monkeypatch):
     """Begins a scrubber over the directory."""
     made = []
 
     def begin(rate, interval):
-        scrubber = Scrubber(
-            storage,
-            "a",
-            rate,
-            reports.findings.put,
-            reports.died,
-            first_delay=0.0,
-            pass_interval=interval,
-        )
+        monkeypatch.setattr("raftlog.runtime.scrubber.FIRST_DELAY", 0.0)
+        monkeypatch.setattr("raftlog.runtime.scrubber.PASS_INTERVAL", interval)
+        scrubber = Scrubber(storage, "a", rate, reports.findings.put, reports.died)
         made.append(scrubber)
         scrubber.start()
         return scrubber
@@ -120,6 +114,7 @@ def test_the_open_segment_is_read_once_and_at_the_rate_while_it_is_written(tmp_p
         return data
 
     scrubber = Scrubber(storage, "a", rate, reports.findings.put, reports.died)
+    monkeypatch.setattr("raftlog.runtime.scrubber.clock", SimpleNamespace(monotonic=lambda: sum(waits)))
     scrubber.stopping = SimpleNamespace(wait=waits.append, is_set=lambda: False)
     with monkeypatch.context() as patch:
         patch.setattr(RealFile, "pread", pread)

@@ -209,7 +209,9 @@ def test_where_the_sync_of_a_callers_entry_fails_all_threads_end():
 def test_a_leader_whose_log_is_found_damaged_hands_over_and_continues():
     with Cluster(3) as cluster:
         leader = cluster.leader()
-        cluster.servers[leader].state.note_damage("log-1.segment, offset 512: the checksum is wrong")
+        cluster.servers[leader].state.prefer_other_leader(
+            "damaged", "its log is damaged: log-1.segment, offset 512: the checksum is wrong"
+        )
         others = [node_id for node_id in cluster.ids if node_id != leader]
         cluster.leader(among=others)
         status = node_status(cluster.servers[leader])
@@ -220,7 +222,9 @@ def test_a_leader_whose_log_is_found_damaged_hands_over_and_continues():
 def test_a_single_server_whose_log_is_found_damaged_continues_leading():
     with Cluster(1) as cluster:
         leader = cluster.leader()
-        cluster.servers[leader].state.note_damage("log-1.segment, offset 512: the checksum is wrong")
+        cluster.servers[leader].state.prefer_other_leader(
+            "damaged", "its log is damaged: log-1.segment, offset 512: the checksum is wrong"
+        )
         assert {outcome.status for outcome in cluster.propose(leader, cluster.payloads(3))} == {APPLIED}
         assert cluster.leaders() == [leader]
 

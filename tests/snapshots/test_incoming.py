@@ -1,6 +1,7 @@
 """A snapshot is pulled at a limited rate, and received bytes survive a restart."""
 
-from raftlog.snapshots.incoming import NOTHING, About, Incoming, RateLimit
+from raftlog.runtime.backoff import RateLimit
+from raftlog.snapshots.incoming import NOTHING, About, Incoming
 
 
 def test_the_rate_limit_delays_bytes_and_saves_up_no_idle_time():

@@ -159,7 +159,7 @@ def _set(transaction: Transaction, pragma: str, value: int) -> Iterator[None]:
 
 def _vacuum(transaction: Transaction, alias: str) -> None:
     """Vacuum every member, as `raft vacuum` does. Only a failure on this host is an error."""
-    from raftlog.snapshots.make import vacuum  # it imports models, which cannot be loaded before a backend
+    from raftlog.snapshots.sqlite import vacuum  # it imports models, which cannot be loaded before a backend
 
     settings, status = load_settings(), None
     if not transaction.log.holds_write_lock:
@@ -167,7 +167,7 @@ def _vacuum(transaction: Transaction, alias: str) -> None:
             status = transaction.lock.outside(fetch_status, settings)
     if status is None:  # a test database, or no node is running
         try:
-            vacuum(alias)
+            vacuum(alias, lambda done, total: None)
         except (SnapshotError, OSError) as error:
             raise sqlite3.OperationalError(str(error)) from error
         return

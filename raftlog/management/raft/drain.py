@@ -29,6 +29,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.client.in_flight import has_requests
 from raftlog.cluster.ask import ask, fetch_status
+from raftlog.cluster.members import poll
 from raftlog.cluster.status import collect
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import NodeUnavailable, RaftlogError
@@ -38,7 +39,6 @@ from raftlog.storage.data_directory import METADATA
 from raftlog.storage.filesystem import RealFileSystem
 from raftlog.storage.markers import DRAINED, is_marked, unmark
 
-POLL_INTERVAL: Final = 0.1  # seconds
 RESTART_TIMEOUT: Final = 15.0  # seconds to wait for other hosts that are not up, because one may just be restarting
 ANSWER_TIMEOUT: Final = 5.0  # seconds for one answer of a node
 
@@ -95,11 +95,8 @@ def _why_needed(settings: Settings) -> str:
 
 
 def _wait_until(timeout: float, why_not: Callable[[], str], returncode: int = 2) -> None:
-    deadline = clock.monotonic() + timeout
-    while reason := why_not():
-        if clock.monotonic() >= deadline:
-            raise CommandError(f"After {timeout:g} s, {reason}", returncode=returncode)
-        clock.sleep(POLL_INTERVAL)
+    if reason := poll(why_not, timeout):
+        raise CommandError(f"After {timeout:g} s, {reason}", returncode=returncode)
 
 
 def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
@@ -107,7 +104,7 @@ def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
         ask(settings, "follow_drain_marker", timeout=ANSWER_TIMEOUT)
         status = fetch_status(settings, timeout=ANSWER_TIMEOUT)
     except NodeUnavailable:
-        return ""  # it fails its probe already, and reads the marker when it starts
+        return ""  # a node that is down already fails its probe, and reads the marker when it starts
     if status.role == "leader" and not may_lead:
         return "no other voter has taken over leadership. The host stays drained. See `manage.py raft status`."
     is_primary = (status.primary or {}).get("node_id") == settings.node_id

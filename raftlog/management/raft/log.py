@@ -74,7 +74,7 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
     if options["follow"] and source.commit_index is not None:
         last = min(last, source.commit_index)
     if options["first"] is None:
-        for entry in reader.newest(matches, first, last, limit):
+        for entry in reversed(reader.newest(matches, first, last, limit)[0]):
             show_entry(entry, output)
     else:
         for shown, entry in enumerate(filter(matches, reader.entries(first, last))):

@@ -96,12 +96,10 @@ def run(options: dict[str, Any], output: Output) -> None:
 def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
     question = f"Move the data directory and database of {settings.node_id} aside so that it can rejoin empty?"
     confirm_loss(output, question, rows_that_no_member_has(settings), options)
-    notes: list[str] = []
-    try:
-        move_aside(settings, notes.append)
-    finally:  # the directory may have been moved even if there was an error
-        for note in notes:
-            output.line(note)
+    notes = []
+    for note in move_aside(settings):
+        output.line(note)
+        notes.append(note)
     member = next((each for each in settings.members if each != settings.node_id), "a member")
     steps = [raft_step(settings.node_id, "run"), raft_step(member, f"add {settings.node_id} {settings.address}")]
     output.line("Then:", style="green")

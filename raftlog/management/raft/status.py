@@ -102,46 +102,35 @@ def show(report: ClusterReport, output: Output) -> None:
 
 def rendered(report: ClusterReport) -> RenderableType:
     """Render a health summary, the table of members, and anything that needs attention."""
-    columns = [
-        "node",
-        "role",
-        "term",
-        "committed",
-        "applied",
-        "behind",
-        "backlog",
-        "contact",
-        "trip",
-        "log",
-        "data",
-        "free",
-        "snapshot",
-        "address",
-    ]
-    rows = [
-        [
-            row.node_id,
-            role_of(row),
-            row.current_term,
-            row.commit_index,
-            row.last_applied,
-            row.behind,
-            row.backlog,
-            row.last_contact,
-            milliseconds(row.round_trip),
-            size(row.log_bytes),
-            *(size((row.disk or {}).get(name)) for name in ("taken", "free")),
-            snapshot_progress(row),
-            row.address,
-        ]
-        for row in report.members
-    ]
+    rows = [cells_of(row) for row in report.members]
+    columns = list(cells_of(MemberReport(node_id="")))
     summary = " ".join(filter(None, [sentence(report), report.health, write_lock_sentence(report)]))
-    shown = Foldable(columns, rows, at=columns.index("trip"))
+    shown = Foldable(columns, [list(row.values()) for row in rows], at=columns.index("trip"))
     dates = date_sentences(report, clock.wall_microseconds() / 1e6)
     sentences = [primary_sentence(report), feature_sentence(report), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
+
+
+def cells_of(row: MemberReport) -> dict[str, Any]:
+    """A member's row of the table, by column."""
+    disk = row.disk or {}
+    return {
+        "node": row.node_id,
+        "role": role_of(row),
+        "term": row.current_term,
+        "committed": row.commit_index,
+        "applied": row.last_applied,
+        "behind": row.behind,
+        "backlog": row.backlog,
+        "contact": row.last_contact,
+        "trip": milliseconds(row.round_trip),
+        "log": size(row.log_bytes),
+        "data": size(disk.get("taken")),
+        "free": size(disk.get("free")),
+        "snapshot": snapshot_progress(row),
+        "address": row.address,
+    }
 
 
 def links(report: ClusterReport) -> list[RenderableType]:

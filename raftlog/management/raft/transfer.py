@@ -20,10 +20,9 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.members import POLL_INTERVAL, Cluster
+from raftlog.cluster.members import Cluster, poll
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
-from raftlog.runtime import clock
 
 
 def user_name() -> str:
@@ -41,32 +40,25 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(load_settings())
-    before = cluster.leader_id
-    if options["node_id"] == before:
-        _wait_for_primary(cluster, clock.monotonic() + options["timeout"], options["timeout"])
-        output.result({"leader_id": before, "changed": False})
-        output.line(f"{before} is already the leader")
-        return
-    to = cluster.hand_over(options["node_id"], user_name())
-    deadline = clock.monotonic() + options["timeout"]
-    while cluster.leader_id == before:
-        if clock.monotonic() >= deadline:
-            text = f"{to} did not take over within {options['timeout']:g} s; {before} still leads: see `raft status`"
-            raise CommandError(text)
-        clock.sleep(POLL_INTERVAL)
+    before, timeout = cluster.leader_id, options["timeout"]
+    changes = options["node_id"] != before
+    to = cluster.hand_over(options["node_id"], user_name()) if changes else before
+
+    def why_unfinished() -> str:
         cluster.refresh()
-    _wait_for_primary(cluster, deadline, options["timeout"])
-    output.result({"leader_id": cluster.leader_id, "changed": True})
-    output.line(f"{cluster.leader_id} leads in term {cluster.status.current_term}", style="green")
-
-
-def _wait_for_primary(cluster: Cluster, deadline: float, timeout: float) -> None:
-    """Wait until the leader is also the primary, if the cluster has one."""
-    while (primary := cluster.status.primary) and primary["node_id"] != cluster.leader_id:
-        if clock.monotonic() >= deadline:
-            raise CommandError(
+        if changes and cluster.leader_id == before:
+            return f"{to} did not take over within {timeout:g} s; {before} still leads: see `raft status`"
+        if (primary := cluster.status.primary) and primary["node_id"] != cluster.leader_id:
+            return (
                 f"{cluster.leader_id} leads, but {primary['node_id']} is still the primary after {timeout:g} s, so "
                 "transactions run on its database server: see `raft status`, or raise --timeout"
             )
-        clock.sleep(POLL_INTERVAL)
-        cluster.refresh()
+        return ""
+
+    if reason := poll(why_unfinished, timeout):
+        raise CommandError(reason)
+    output.result({"leader_id": cluster.leader_id, "changed": changes})
+    if changes:
+        output.line(f"{cluster.leader_id} leads in term {cluster.status.current_term}", style="green")
+    else:
+        output.line(f"{before} is already the leader")

@@ -121,11 +121,9 @@ def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
     try:
         if connection.vendor == "sqlite":
             return _check_sqlite(alias, os.fspath(connection.settings_dict["NAME"]))
-        if connection.vendor == "postgresql":
-            return _check_postgresql(alias)
+        return _check_postgresql(alias)
     except (sqlite3.Error, DatabaseError) as error:
         return "", [f"it cannot be read: {error}"]
-    return "", [f"there is no check for {connection.vendor}"]
 
 
 def _check_sqlite(alias: str, path: str) -> tuple[str, list[str]]:

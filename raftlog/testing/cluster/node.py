@@ -13,7 +13,7 @@ from raftlog.consensus.state import Role
 from raftlog.exceptions import ApplyStopped
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.runtime.component import Component
-from raftlog.runtime.ports import NoMaintenance, Outcome
+from raftlog.runtime.ports import MaintenanceHooks, Outcome
 from raftlog.runtime.server import RaftServer
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.storage import Storage
@@ -32,7 +32,7 @@ class GatedMachine(DatabaseStateMachine):
         return super().apply(batch)
 
 
-class Maintenance(NoMaintenance):
+class Maintenance(MaintenanceHooks):
     """Lets applications use the database once it has caught up with the log."""
 
     def __init__(self, machine: DatabaseStateMachine) -> None:

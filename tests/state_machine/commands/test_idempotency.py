@@ -14,7 +14,6 @@ from raftlog.cluster.entries import describe
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
 from raftlog.models import IdempotencyKey
-from raftlog.runtime import known_commands as runtime_commands
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
@@ -228,10 +227,3 @@ def test_the_log_shows_the_key():
     )
     (shown,) = describe(batch([payload], 7), lambda name: None)
     assert (shown["command"], shown["idempotency_scope"], shown["idempotency_key"]) == ("warehouse.take", "", "k")
-
-
-def test_nodes_say_that_they_heed_keys():
-    from raftlog.node.from_settings import known_commands
-
-    name, version = runtime_commands.IDEMPOTENCY_KEYS
-    assert known_commands()[name] == [version]
