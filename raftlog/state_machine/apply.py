@@ -133,8 +133,8 @@ class DatabaseStateMachine:
 
     def waits_for(self) -> str:
         """Describe the program that blocks this thread's writes, or return "" if there is none. Thread-safe."""
-        database = self._database  # read once: close() may set it to None meanwhile
-        return database.transactions.waits_for() if database is not None else ""
+        port = getattr(self._database, "transactions", None)  # read once: close() may drop the connection meanwhile
+        return port.waits_for() if port is not None else ""
 
     @property
     def release(self) -> str:

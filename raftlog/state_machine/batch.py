@@ -80,7 +80,7 @@ class Run:
         self._feed_begins_after = index
         self.changes.clear()
 
-    def write(self, cursor: Any, versions: bytes | None, feed: FeedWriter) -> None:
+    def write(self, cursor: Any, versions: bytes, feed: FeedWriter) -> None:
         """Write the apply metadata and the change feed in the entries' transaction. Raises like write_applied()."""
         write_applied(cursor, self.before, self.applied, versions)
         if self._feed_begins_after:

@@ -50,7 +50,7 @@ class ApplyConnection:
         self.driver_error: type[Exception] = self.connection.Database.Error  # type: ignore[attr-defined]
         self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close(), _begin()
         self.port = port_of(self.connection)
-        self.transactions = TransactionPort()  # open() replaces it with the backend's own
+        self.transactions: TransactionPort  # set by open()
         # For example "SQLite 3.40.1". Set by open(), because a server may be upgraded. Any thread may read it.
         self.release = ""
         # Whether the latest transaction is a short one. Changes: transaction().

@@ -198,10 +198,10 @@ class Dispatcher:
             apply_result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
         else:
             apply_result = self._database.apply_transaction(entry, self._run.mode)
-            cause = self._database.transactions.unexplained()
+            cause = self._database.transactions.applier.unexplained
         status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
         result = Result(status, entry.index, encode_apply_result(apply_result))
-        if entry.payload[0] == SCHEMA or self._database.transactions.has_replayed():
+        if entry.payload[0] == SCHEMA or self._database.transactions.applier.has_replayed:
             self._run.statement_index = entry.index
         # The primary has committed such rows, and may have acknowledged them, so not even a majority may reject them.
         is_final = self._database.transactions.queues_commands and self._run.statement_index != entry.index

@@ -11,14 +11,17 @@ from __future__ import annotations
 import contextlib
 import enum
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.state_machine.metadata.changes import Group
-from raftlog.state_machine.transactions.certify import ApplyResult, Unexplained
+from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.fingerprint import Unhashed
 from raftlog.state_machine.transactions.write_set import CommandResult, UpkeepStatement
+
+if TYPE_CHECKING:
+    from raftlog.state_machine.transactions.applier import BaseApplier
 
 
 class Mode(enum.Enum):
@@ -44,11 +47,16 @@ class RetryBatch(Exception):
 class TransactionPort:
     """Applies transactions to one connection, and captures the changes of commands. See BackendPort.apply_port().
 
-    Called by the connection's thread, inside an apply transaction.
+    A command's changes are not proposed, but certification, fingerprints and the change feed still need them.
+    Called by the connection's thread, inside an apply transaction. `transaction` is the connection's BaseTransaction.
     """
 
     # Whether a command's entry only queues it, for the primary to run (rule: queued commands).
     queues_commands = False
+
+    def __init__(self, transaction: Any) -> None:
+        self._transaction = transaction
+        self.applier: BaseApplier = transaction.applier
 
     def waits_for(self) -> str:
         """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
@@ -59,7 +67,7 @@ class TransactionPort:
 
         It yields a cursor for raftlog's own tables that accepts Django's placeholders.
         """
-        return None
+        raise NotImplementedError
 
     def take_command_result(self) -> CommandResult | None:
         """Return and clear the result of the queued command whose changes the last entry has applied."""
@@ -76,42 +84,35 @@ class TransactionPort:
         """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
         raise NotImplementedError
 
-    def has_replayed(self) -> bool:
-        """Whether the last entry ran a large statement, whose result the other hosts must confirm."""
-        return False
-
     def record(self, index: int) -> None:
         """Attribute the rows changed since the last call to the command at `index`."""
 
-    def close_versions(self, index: int) -> bytes | None:
-        """Return the row and table versions for the apply metadata after the last entry, `index`, or None."""
-        return None
+    def close_versions(self, index: int) -> bytes:
+        """Return the row and table versions for the apply metadata after the last entry, `index`."""
+        with self._transaction.internal():
+            return bytes(self.applier.versions.close(index))
 
     def take_effects(self) -> tuple[bytes, list[Group]]:
         """Return and clear the last entry's running_hash.encode_differences() and its changes for the feed."""
-        return b"", []
+        effects, self.applier.effects = self.applier.effects, (b"", [])
+        return effects
 
     def take_unhashed(self) -> Unhashed:
         """Return and clear the tables that entries have left unhashed, or whose checksums they have completed."""
-        return {}
+        found, self.applier.versions.unhashed = self.applier.versions.unhashed, {}
+        return found
 
     def take_upkeep(self) -> list[UpkeepStatement]:
         """Return and clear the statements that the applied entries want run in the background."""
-        return []
+        statements, self.applier.upkeep = self.applier.upkeep, []
+        return statements
 
     def release_space(self) -> None:
         """Shrink files that have grown only temporarily. Called often, between transactions."""
 
-    def unexplained(self) -> Unexplained | None:
-        """Return why the last entry was rejected, or None if an entry since its base explains the rejection.
-
-        An unexplained rejection means that this database, or the one where the transaction ran, doesn't match the log.
-        """
-        return None
-
     def was_changed_elsewhere(self) -> bool:
         """Whether another connection has committed since the last call. The first call may return True."""
-        return False
+        raise NotImplementedError
 
 
 class BackendPort:

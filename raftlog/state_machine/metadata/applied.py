@@ -77,15 +77,12 @@ def read_applied(connection: Any) -> Applied:
     )
 
 
-def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes | None) -> None:
-    """Write the row in the entries' transaction. Raises ApplyStopped if it is not at `before`.
-
-    If `versions` is None, the stored versions stay as they are.
-    """
+def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes) -> None:
+    """Write the row in the entries' transaction. Raises ApplyStopped if it is not at `before`."""
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"
         " fingerprint = %s, fingerprint_since = %s, sessions = %s, feature_version = %s,"
-        " versions = coalesce(%s, versions) WHERE id = 1 AND applied_index = %s",
+        " versions = %s WHERE id = 1 AND applied_index = %s",
         (*msgspec.structs.astuple(after), versions, before.index),
     )
     if cursor.rowcount != 1:

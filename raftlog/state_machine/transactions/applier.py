@@ -44,9 +44,11 @@ class BaseApplier(ABC):
         # These describe the last entry (see the methods of TransactionPort). apply() sets them.
         # record_captured() also sets `effects`, and the backend's port clears it.
         self.effects: tuple[bytes, list[Group]] = b"", []
+        # Why it was rejected, unless an entry since its base explains that. This database, or the one where the
+        # transaction ran, then doesn't match the log.
         self.unexplained: Unexplained | None = None
         self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
-        self.has_replayed = False
+        self.has_replayed = False  # whether it ran a large statement, whose result the other hosts must confirm
 
     @property
     def applied_index(self) -> int:

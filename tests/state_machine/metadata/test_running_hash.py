@@ -151,7 +151,7 @@ def test_rows_that_were_there_before_count(replicated_sqlite):
 
 
 def refused(steps, *, base, edit, entries=()):
-    """Apply `steps` as entry 5 after an edit by hand. Returns what TransactionPort.unexplained() says."""
+    """Apply `steps` as entry 5 after an edit by hand. Returns BaseApplier.unexplained."""
     machine, log = DatabaseStateMachine("default"), Log()
     log.transaction(Inserts(0, [[1, "a", 1], [2, "b", 2]]), base=3)
     for entry in entries:
@@ -164,7 +164,7 @@ def refused(steps, *, base, edit, entries=()):
         other.close()
     apply_all(machine, log.writer.payloads[-1:])
     database, _ = machine._open()
-    found = database.transactions.unexplained()
+    found = database.transactions.applier.unexplained
     machine.close()
     return found
 

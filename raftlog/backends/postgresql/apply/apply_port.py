@@ -1,4 +1,4 @@
-"""The connection that applies the log on PostgreSQL (see raftlog/backends/apply_port.py).
+"""The connection that applies the log on PostgreSQL (see raftlog/state_machine/port.py).
 
 Runs in the connection's thread, which owns all fields.
 """
@@ -13,7 +13,6 @@ from typing import Any
 
 import psycopg
 
-from raftlog.backends.apply_port import BaseApplyPort
 from raftlog.backends.postgresql.apply.pipeline import MetadataCursor
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.interceptor import Call, StatementInterceptor
@@ -25,7 +24,7 @@ from raftlog.backends.postgresql.sql.statements import StatementInfo, describe
 from raftlog.backends.transaction import State
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
-from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import CommandResult, Notifications, decode_write_set
 
@@ -76,8 +75,8 @@ class ApplyingInterceptor(StatementInterceptor):
             self.applier.schema.forget()
 
 
-class ApplyPort(BaseApplyPort):
-    """Applies log entries through a PostgreSQL connection. BaseApplyPort documents the methods."""
+class ApplyPort(TransactionPort):
+    """Applies log entries through a PostgreSQL connection. TransactionPort documents the methods."""
 
     _transaction: ApplyingInterceptor
     queues_commands = True

@@ -1,4 +1,4 @@
-"""The connection that applies the log on SQLite (see raftlog/backends/apply_port.py).
+"""The connection that applies the log on SQLite (see raftlog/state_machine/port.py).
 
 Only the connection's thread uses this. internal() takes the connection's lock.
 """
@@ -14,11 +14,10 @@ from typing import Any, Final
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
-from raftlog.backends.apply_port import BaseApplyPort
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.runtime import clock
-from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import WriteSet, decode_write_set
@@ -36,8 +35,8 @@ class _OwnCursor(SQLiteCursorWrapper):
         return converted
 
 
-class ApplyPort(BaseApplyPort):
-    """Applies log entries through a SQLite connection. BaseApplyPort documents the methods."""
+class ApplyPort(TransactionPort):
+    """Applies log entries through a SQLite connection. TransactionPort documents the methods."""
 
     _transaction: Transaction
 
