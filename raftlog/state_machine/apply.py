@@ -4,7 +4,7 @@ A batch of entries shares one database transaction, which also advances the appl
 
 - *together*: without savepoints.
 - *guarded*: after a failure, the batch is retried from the start with a savepoint for each entry.
-- *alone*: a single entry whose result is only known at commit (foreign_keys.py).
+- *alone*: a single entry whose result is only known at commit (sqlite/guard.py).
 
 An entry has the same result in every mode, so it doesn't matter that nodes batch entries differently.
 

@@ -15,11 +15,11 @@ from raftlog.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
 from raftlog.state_machine.batch import SHORT, Entry
 from raftlog.state_machine.commands.context import runs_command
-from raftlog.state_machine.commands.foreign_keys import Guard, make_guard
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.metadata.applied import Applied, read_applied
 from raftlog.state_machine.metadata.tables import has_tables
 from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort, port_of
+from raftlog.state_machine.sqlite.guard import SqliteGuard
 from raftlog.state_machine.transactions.certify import ApplyResult
 
 INCOMPLETE_CHANGES: Final = (
@@ -46,7 +46,7 @@ class ApplyConnection:
     def __init__(self, alias: str) -> None:
         self.alias = alias
         self.connection: BaseDatabaseWrapper = connections[alias]
-        self.guard: Guard = make_guard(self.connection)
+        self.guard = SqliteGuard(self.connection) if self.connection.vendor == "sqlite" else None
         self.driver_error: type[Exception] = self.connection.Database.Error  # type: ignore[attr-defined]
         self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close(), _begin()
         self.port = port_of(self.connection)
@@ -71,11 +71,15 @@ class ApplyConnection:
             refuse_close_in_commands(owner)
         vars(self.connection).pop("pg_version", None)  # Django caches it across connections
         self.release = f"{self.connection.display_name} {'.'.join(map(str, self.connection.get_database_version()))}"
-        if self.connection.vendor == "sqlite":
+        if self.guard is not None:
             # Take the write lock at BEGIN, because upgrading a read lock later can fail without waiting.
             self.connection.transaction_mode = "IMMEDIATE"  # type: ignore[attr-defined]
-        with self.connection.wrap_database_errors:
-            self.guard.connected()
+            with self.connection.wrap_database_errors:
+                self.guard.connected()
+        else:
+            # If a crash of the server lost entries, the node would confirm reads that miss them until it noticed.
+            with self.connection.cursor() as cursor:
+                cursor.execute("SET synchronous_commit = local")
         if not has_tables(self.connection):
             raise DatabaseReplaced(
                 f"DATABASES[{self.alias!r}] no longer contains raftlog's tables, so it must have been replaced. "
@@ -121,6 +125,8 @@ class ApplyConnection:
                 yield cursor
 
     def _begin(self, mode: Mode, kinds: set[int]) -> None:
+        if self.guard is None:
+            return
         if not self.guard.begin(has_commands=COMMAND in kinds):
             self.is_open = False  # so that the next attempt reconnects
             raise RetryBatch(mode)
@@ -140,6 +146,7 @@ class ApplyConnection:
             raise self.failure
         if self.connection.needs_rollback:
             raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
+        assert self.guard is not None, "apply only queues the commands of PostgreSQL"
         if self.guard.check_entry() and mode is not Mode.ALONE:
             raise RetryBatch(Mode.ALONE)
         with self.connection.wrap_database_errors:
@@ -151,7 +158,8 @@ class ApplyConnection:
             apply_result = self.transactions.apply(entry.index, entry.payload[HEADER_BYTES:], mode, entry.log_time)
         except InvalidEntry as error:
             raise ApplyStopped(f"entry {entry.index}: {error}") from error
-        self.guard.forget_entry()  # certification has already checked the entry's foreign keys
+        if self.guard is not None:  # certification has already checked the entry's foreign keys, so clear the flag
+            self.guard.check_entry()
         return apply_result
 
     def was_changed_elsewhere(self) -> bool:
@@ -161,7 +169,7 @@ class ApplyConnection:
 
     def end(self, mode: Mode) -> None:
         """Call after the last entry. Raises RetryBatch if the entries turn out to need separate transactions."""
-        if mode is not Mode.ALONE and not self._is_short and self.guard.has_missed():
+        if mode is not Mode.ALONE and not self._is_short and self.guard is not None and self.guard.has_missed():
             raise RetryBatch(Mode.ALONE)
 
     def take_hooks(self) -> list[Callable[[], Any]]:

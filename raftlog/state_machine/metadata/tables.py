@@ -95,14 +95,9 @@ class IdempotencyKey(models.Model):
 def ensure_tables(alias: str) -> None:
     """Create any of raftlog's tables that are missing, in a transaction.
 
-    Raises ApplyStopped if they require another version of raftlog, or if the vendor is not supported.
+    Raises ApplyStopped if they require another version of raftlog.
     """
     connection = connections[alias]
-    if connection.vendor not in DIALECTS:
-        raise ApplyStopped(
-            f"DATABASES[{alias!r}] is {connection.vendor}, which cannot be replicated: set its ENGINE to "
-            "raftlog.backends.sqlite3 or raftlog.backends.postgresql"
-        )
     with transaction.atomic(using=alias), connection.cursor() as cursor:
         for statement in (*ROW, *SESSION_TABLES):
             cursor.execute(statement.format(**DIALECTS[connection.vendor]))

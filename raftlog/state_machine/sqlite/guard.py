@@ -1,4 +1,8 @@
-"""Detects commands that may violate a deferred foreign key on SQLite (see commands/foreign_keys.py).
+"""Detects commands that may violate a deferred foreign key on SQLite.
+
+Django's foreign keys are deferred until the commit, which many entries share. One entry could violate a key and a later
+one repair it, whereas alone the first would fail. Batches differ between nodes, but results must not. PostgreSQL needs
+no guard, because each command has a transaction of its own there.
 
 SQLite counts violations, but reveals the count only by refusing a COMMIT. Two changes can raise the count: writing a
 child row that has no parent, and removing a parent row that has children. TEMP triggers watch for both and flag the
@@ -32,7 +36,7 @@ class SqliteGuard:
 
     def __init__(self, connection: BaseDatabaseWrapper) -> None:
         self._connection = connection
-        self.can_batch = True
+        self.can_batch = True  # whether entries may share a transaction; begin() sets it
         # The driver's connection, and the schema_version for which connected() last created the triggers.
         self._raw: sqlite3.Connection
         self._schema_version = -1
@@ -43,6 +47,7 @@ class SqliteGuard:
         self._suspect = False
 
     def connected(self) -> None:
+        """Called after each connect, outside a transaction."""
         raw: sqlite3.Connection = self._connection.connection
         self._raw = raw
         raw.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
@@ -66,6 +71,7 @@ class SqliteGuard:
         self._has_made = bool(raw.execute(_FIRST_TRIGGER).fetchall())
 
     def begin(self, *, has_commands: bool = True) -> bool:
+        """Called at the start of each transaction. Returns False if the guard needs a new connection."""
         self._suspect = False
         self.can_batch = self._sees_all or not has_commands
         is_ready = self._read_schema_version() == self._schema_version if self._watches else not has_commands
@@ -76,14 +82,13 @@ class SqliteGuard:
             self._watches = has_commands
         return is_ready
 
-    def forget_entry(self) -> None:
-        self._suspect = False
-
     def check_entry(self) -> bool:
+        """Return whether the last entry may have violated a foreign key, which only its own commit can tell."""
         is_suspect, self._suspect = self._suspect, False
         return is_suspect
 
     def has_missed(self) -> bool:
+        """Called before the commit. Returns whether an entry changed the schema, leaving the guard out of date."""
         (is_deferring,) = self._raw.execute("PRAGMA defer_foreign_keys").fetchone()
         return is_deferring or (self._watches and self._read_schema_version() != self._schema_version)
 

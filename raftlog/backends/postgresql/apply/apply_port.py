@@ -47,9 +47,6 @@ class ApplyingInterceptor(StatementInterceptor):
         self.ensure_open()
         self._send_call(self.local, call)
 
-    def _run_concurrently(self, call: Call) -> None:
-        self.alone(partial(self._inside, call))
-
     def _settings_changed(self, session: Session, info: StatementInfo) -> None:
         """Do nothing, because this session may write, and there is no second one to copy settings to."""
 
