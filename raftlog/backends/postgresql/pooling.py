@@ -9,8 +9,7 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -18,6 +17,7 @@ import psycopg
 from django.db import connections
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from raftlog.backends.postgresql.schema.setup import transaction_block
 from raftlog.conf import Problem, SettingsError, load_settings
 
 NEEDS_DIRECT: Final = (
@@ -76,17 +76,6 @@ def has_pooler(connection: psycopg.Connection[Any]) -> bool:
     return bool(getattr(connection, "has_pooler", False))
 
 
-@contextmanager
-def read_only(cursor: psycopg.Cursor[Any]) -> Iterator[None]:
+def read_only(cursor: psycopg.Cursor[Any]) -> AbstractContextManager[None]:
     """Keep a statement in autocommit mode from writing. Without a pooler, the session's default does that."""
-    if not has_pooler(cursor.connection):
-        yield
-        return
-    cursor.execute("BEGIN READ ONLY")
-    try:
-        yield
-    except BaseException:
-        if not cursor.connection.closed:
-            cursor.execute("ROLLBACK")
-        raise
-    cursor.execute("COMMIT")
+    return transaction_block(cursor, "BEGIN READ ONLY") if has_pooler(cursor.connection) else nullcontext()

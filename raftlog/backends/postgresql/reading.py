@@ -117,7 +117,7 @@ class Snapshot(BaseSnapshot):
         )
         parameters: list[Any] = []
         for _, bound in bounds:
-            parameters += [table_schema.key_literal(bound)] if table_schema.hidden_key else bound
+            parameters += table_schema.key_parameters([bound]) if table_schema.hidden_key else bound
         conditions = [f"{key} {operator} {self._bound(table_schema)}" for operator, _ in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
         last = "" if table_schema.hidden_key else f"LIMIT {limit}"
@@ -141,7 +141,7 @@ class Snapshot(BaseSnapshot):
         return f"({', '.join(f'%s::text::{table_schema.types[position]}' for position in table_schema.key)})"
 
     def _image(self, table_schema: PostgreSQLTable, key: list[Any]) -> list[Any] | None:
-        parameters = [table_schema.key_literal(key)] if table_schema.hidden_key else table_schema.key_arrays([key])
+        parameters = table_schema.key_parameters([key])
         found = self._cursor.execute(table_schema.select_by_key().encode(), parameters).fetchall()
         if not found:
             return None

@@ -1,4 +1,4 @@
-"""Finds the primary, begins transactions on its server, and keeps a connection's two sessions alike (rule: primary).
+"""Finds the primary, begins transactions on its server, and keeps a connection's two sessions in sync (rule: primary).
 
 Only the connection's thread uses a Router. Its caller bypasses the interceptor.
 """
@@ -154,7 +154,7 @@ class Router:
             remote.connection.remove_notice_handler(self._forward_notice)
             remote.connection.watch = None
             del remote.connection.interceptor
-            sessions.give_back(remote)
+            sessions.release(remote)
 
     def _look_up(self) -> Primary | None:
         if (primary := primary_of(self.local)) is not None:

@@ -199,7 +199,7 @@ def open_remote(connection_class: Any, parameters: dict[str, Any], address: str)
     return session
 
 
-def give_back(session: Session) -> None:
+def release(session: Session) -> None:
     """Keep a session on the primary for another connection, or close it."""
     if session.process != os.getpid():
         return

@@ -27,7 +27,7 @@ from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.locks.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.locks.unblocker import parameters_of
 from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import CANONICAL, make_tables
+from raftlog.backends.postgresql.schema.setup import CANONICAL, ENTER_CANONICAL, make_tables, transaction_block
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.consensus.entries import KEY
@@ -89,9 +89,7 @@ _decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
 _AS_WHEN_IT_RAN: Final = (
     "SET LOCAL session_replication_role = origin; SET LOCAL raftlog.rows = '-'; SET LOCAL raftlog.rows_left = '-'"
 )
-_ENTER: Final = "SET LOCAL role = none; SET LOCAL session_replication_role = replica; " + "; ".join(
-    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
-)
+_ENTER: Final = f"{ENTER_CANONICAL}; SET LOCAL session_replication_role = replica"
 # The session's settings between batches that are sent as one message. Setting session_replication_role for each would
 # discard all query plans. A plan that is kept must also suit its table after that has grown.
 _PIPELINED: Final = CANONICAL | {
@@ -251,15 +249,10 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        self.cursor.execute("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL raftlog.rows = '+'")
-        self.begun()
-        try:
+        with transaction_block(self.cursor, "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"):
+            self.cursor.execute("SET LOCAL raftlog.rows = '+'")
+            self.begun()
             yield
-            self.cursor.execute("COMMIT")
-        except BaseException:
-            if not self.connection.closed:
-                self.cursor.execute("ROLLBACK")
-            raise
 
 
 class _Entry:
@@ -393,13 +386,10 @@ class _Entry:
         self, table_schema: PostgreSQLTable, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
     ) -> None:
         literals = [table_schema.literal(new) for new in after]
-        parameters: list[Any]
-        if table_schema.hidden_key:
-            sql, parameters = table_schema.update_one(changed), [table_schema.key_literal(rows[0])]
-        elif set(table_schema.key).isdisjoint(changed):
-            sql, parameters = table_schema.update_from_rows(changed), []
+        if table_schema.hidden_key or not set(table_schema.key).isdisjoint(changed):
+            sql, parameters = table_schema.update_by_old_key(changed), table_schema.key_parameters(rows)
         else:
-            sql, parameters = table_schema.update_key(changed), table_schema.key_arrays(rows)
+            sql, parameters = table_schema.update_from_rows(changed), []
         if self.cursor.execute(sql.encode(), [literals, *parameters]).rowcount != len(rows):
             raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} no longer exists")
 
@@ -411,8 +401,7 @@ class _Entry:
             return
         for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
             self._old_images(table_schema, rows)
-            keys = [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
-            self.cursor.defer(table_schema.delete_by_key(), keys)
+            self.cursor.defer(table_schema.delete_by_key(), table_schema.key_parameters(rows))
 
     def _predicted(self, table_schema: PostgreSQLTable, step: Updates | Deletes) -> list[tuple[Any, ...]]:
         """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
@@ -426,13 +415,10 @@ class _Entry:
     def _old_images(self, table_schema: PostgreSQLTable, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
         """Return the current images in the order of `rows`. Raises Refused if one is missing or has changed."""
         width = len(table_schema.key)
+        found = self.cursor.execute(table_schema.select_by_key().encode(), table_schema.key_parameters(rows)).fetchall()
         if table_schema.hidden_key:
-            found = self.cursor.execute(
-                table_schema.select_by_key().encode(), [table_schema.key_literal(rows[0])]
-            ).fetchall()
             images = {1: tuple(rows[0][:width])} if found else {}
         else:
-            found = self.cursor.execute(table_schema.select_by_key().encode(), table_schema.key_arrays(rows)).fetchall()
             images = {number: table_schema.image(literal) for number, literal in found}
         old = []
         for number, row in enumerate(rows, 1):

@@ -30,7 +30,6 @@ MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server
 _Prediction = tuple[str, str]
 SUCCEEDS: Final = "", ""
 CHANGES_A_ROW: Final = "WITH done AS (", " RETURNING 1) SELECT raftlog.mispredicted() WHERE NOT EXISTS (TABLE done)"
-FINDS_NOTHING: Final = "SELECT raftlog.mispredicted() ", ""  # for a query from its FROM clause on
 
 _PREPARED: Final = r"SELECT name FROM pg_prepared_statements WHERE name LIKE 'raftlog\_%'"
 

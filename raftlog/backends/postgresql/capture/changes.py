@@ -79,7 +79,6 @@ class Capture:
         self._failure: Exception | None = None  # why a chunk could not be stored
         self._notes: dict[int, Note] = {0: Notifications([])}  # by number. 0 stands for any notification
         self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}  # by (number of the last schema statement, OID)
-        self.has_statements = False  # a schema statement was noted
 
     def _on_notice(self, diagnostic: Diagnostic) -> None:
         if diagnostic.sqlstate != CAPTURED:
@@ -108,8 +107,6 @@ class Capture:
         """Note a statement among the captured rows."""
         self._last_note += 1
         self._notes[self._last_note] = what
-        if isinstance(what, Statement):
-            self.has_statements = True
         self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())
 
     @contextmanager

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import CANONICAL
+from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL
 from raftlog.backends.postgresql.schema.table_schema import WITH_ROWS
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.replayable import computes
@@ -43,9 +43,6 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
 WHERE {WITH_ROWS}"""
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 _ADDED: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
-_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
-    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
-)
 _RENAMES: Final = ("RENAME", "SCHEMA", "ATTRIBUTE", "DROP", "DO", "CALL", "SELECT")
 _SNAPSHOT_REFUSAL: Final = (
     "this transaction computes values in table {} while it changes the schema, and its snapshot may not show all rows "
@@ -120,7 +117,7 @@ class Altering:
 
     def describe(self, *, has_snapshot: bool) -> tuple[list[Altered], list[str]]:
         """Return WriteSet.altered and Origin.views. Call this last, because it changes the transaction's settings."""
-        self._session.run(_CANONICAL)
+        self._session.run(ENTER_CANONICAL)
         self._schema.forget()
         states, rows = self._states(), TableRows(self._cursor, self._schema)
         existing = {self._name(state) for state in states.values()}

@@ -93,10 +93,7 @@ class TableRows:
         size = 1 if table_schema.hidden_key else BATCH
         for start in range(0, len(obsolete), size):
             rows = [table_schema.key_of(image) for image in obsolete[start : start + size]]
-            parameters = (
-                [table_schema.key_literal(rows[0])] if table_schema.hidden_key else table_schema.key_arrays(rows)
-            )
-            self._cursor.execute(table_schema.delete_by_key().encode(), parameters)
+            self._cursor.execute(table_schema.delete_by_key().encode(), table_schema.key_parameters(rows))
         self._insert(table_schema, images)
 
     def _insert(self, table_schema: PostgreSQLTable, images: Sequence[Sequence[Any]]) -> None:

@@ -15,7 +15,8 @@ These functions run in the connection's thread. make_tables() holds the advisory
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from hashlib import sha256
 from typing import Final
 
@@ -45,6 +46,9 @@ CANONICAL: Final = {
     "lc_monetary": "C",
     "search_path": "pg_catalog",
 }
+ENTER_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
+    f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
+)
 _SETTINGS: Final = " ".join(f"SET {name} = '{value}'" for name, value in CANONICAL.items())
 
 # Only transactions that raftlog begins may write. Any other would write on this host alone.
@@ -226,6 +230,19 @@ _DATABASE: Final = (
 )
 
 
+@contextmanager
+def transaction_block(cursor: psycopg.Cursor, begin: str) -> Iterator[None]:
+    """Run the block in one of raftlog's own transactions, which is committed on this server alone."""
+    cursor.execute(begin)
+    try:
+        yield
+        cursor.execute("COMMIT")
+    except BaseException:
+        if not cursor.connection.closed:
+            cursor.execute("ROLLBACK")
+        raise
+
+
 def own_schema(cursor: psycopg.Cursor) -> str:
     """The schema of raftlog's tables: the project's own one, whatever the session's search_path is."""
     return str(cursor.execute(_OWN_SCHEMA).fetchall()[0][0])
@@ -260,8 +277,7 @@ def _make_functions(cursor: psycopg.Cursor) -> None:
 
 def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> None:
     """Create any of raftlog's tables, functions and triggers that are missing. Call outside a transaction."""
-    cursor.execute("BEGIN READ WRITE")
-    try:
+    with transaction_block(cursor, "BEGIN READ WRITE"):
         cursor.execute("SET LOCAL client_min_messages = warning")
         cursor.execute(f"SELECT pg_advisory_xact_lock({ADVISORY_KEY})")
         in_own_schema = "SELECT set_config('search_path', quote_ident(%s), true)", (own_schema(cursor),)
@@ -277,8 +293,3 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute(*in_own_schema)
         cursor.execute(_UNCOMPRESSED)
         cursor.execute(_GRANTS)
-        cursor.execute("COMMIT")
-    except BaseException:
-        if not cursor.connection.closed:
-            cursor.execute("ROLLBACK")
-        raise

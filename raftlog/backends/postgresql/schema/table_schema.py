@@ -132,13 +132,11 @@ class PostgreSQLTable(TableSchema):
 
     # Statements. Keys are passed as one text array per column, and rows as one array of row literals.
 
-    def key_arrays(self, rows: Sequence[Sequence[Any]]) -> list[list[Any]]:
-        """`rows` begin with a key."""
+    def key_parameters(self, rows: Sequence[Sequence[Any]]) -> list[Any]:
+        """Return the parameters that identify `rows`, which begin with a key. Without a primary key, pass one row."""
+        if self.hidden_key:
+            return [record(rows[0][: len(self.key)])]
         return [[row[number] for row in rows] for number in range(len(self.key))]
-
-    def key_literal(self, row: Sequence[Any]) -> str:
-        """Return the literal that identifies a row of a table without a key."""
-        return record(row[: len(self.key)])
 
     def select_by_key(self) -> str:
         """SQL that returns (1-based key number, row text). Without a primary key, one row if there is a match."""
@@ -182,15 +180,13 @@ class PostgreSQLTable(TableSchema):
         key = " AND ".join(f"target.{name} = given.{name}" for name in self.names(self.key))
         return f"{self._update(changed)} FROM {self._rows_given} WHERE {key}"
 
-    def update_key(self, changed: Sequence[int]) -> str:
-        """SQL that updates one row. Parameters: its new text, then its old key."""
+    def update_by_old_key(self, changed: Sequence[int]) -> str:
+        """SQL that updates one row. Parameters: its new text, then its old key_parameters()."""
+        if self.hidden_key:
+            return f"{self._update(changed)} FROM {self._rows_given} WHERE target.ctid = {self._one}"
         keys = self._keys_given.replace("AS given", "AS old_key")
         key = self._key_matches("target").replace("given.", "old_key.")
         return f"{self._update(changed)} FROM {self._rows_given}, {keys} WHERE {key}"
-
-    def update_one(self, changed: Sequence[int]) -> str:
-        """SQL that updates one row of a table without a key. Parameters: its new text, then its old image."""
-        return f"{self._update(changed)} FROM {self._rows_given} WHERE target.ctid = {self._one}"
 
     def delete_by_key(self) -> str:
         if self.hidden_key:
@@ -294,7 +290,7 @@ class Schema:
 
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
-        return sorted(self.name(*row) for row in self._rows(_NAMES))
+        return sorted(self.name(*row) for row in query(self._cursor, _NAMES))
 
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
@@ -302,7 +298,7 @@ class Schema:
 
     def _names(self, sql: str) -> frozenset[str]:
         if sql not in self._catalog.names:
-            self._catalog.names[sql] = frozenset(name for (name,) in self._rows(sql))
+            self._catalog.names[sql] = frozenset(name for (name,) in query(self._cursor, sql))
         return self._catalog.names[sql]
 
     def needs_primary(self, words: frozenset[str], calls: frozenset[str]) -> bool:
@@ -313,20 +309,19 @@ class Schema:
     def referenced(self, table: PostgreSQLTable, *, is_parent: bool) -> set[str]:
         """Return the tables on the other side of a table's foreign keys."""
         own, other = ("confrelid", "conrelid") if is_parent else ("conrelid", "confrelid")
-        return {self.name(*row) for row in self._rows(_REFERENCED.format(own=own, other=other), table.sql_name)}
+        return {
+            self.name(*row) for row in query(self._cursor, _REFERENCED.format(own=own, other=other), table.sql_name)
+        }
 
     def views(self) -> frozenset[str]:
         return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
 
-    def _rows(self, sql: str, *parameters: object) -> list[Any]:
-        return query(self._cursor, sql, *parameters)
-
     def _load(self, where: str, *parameters: object) -> PostgreSQLTable:
-        found = self._rows(_TABLE + where, *parameters)
+        found = query(self._cursor, _TABLE + where, *parameters)
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, is_opaque, is_view = found[0]
-        rows = [_Column(*row) for row in self._rows(_COLUMNS, oid)]
+        rows = [_Column(*row) for row in query(self._cursor, _COLUMNS, oid)]
         stored = [row for row in rows if not row.is_generated]
         positions = {row.name: position for position, row in enumerate(stored)}
         by_number = {row.number: position for position, row in enumerate(stored)}
@@ -365,7 +360,7 @@ class Schema:
         """Positions of the key and of all columns that make a row unique."""
         key: tuple[int, ...] = ()
         unique: set[int] = set()
-        for is_primary, is_partial, numbers, is_exclusion in self._rows(_INDEXES, oid):
+        for is_primary, is_partial, numbers, is_exclusion in query(self._cursor, _INDEXES, oid):
             positions = tuple(by_number[number] for number in numbers if number in by_number)
             is_stored = len(positions) == len(numbers)
             unique.update(positions if is_stored and not (is_partial or is_exclusion) else range(width))
