@@ -27,13 +27,12 @@ from raftlog.runtime import staleness
 from raftlog.runtime.component import Component
 from raftlog.runtime.ports import FAILED
 from raftlog.runtime.server import RaftServer
-from raftlog.state_machine.batch import Entry, Run, after_commit
+from raftlog.state_machine.batch import Entry, after_commit
 from raftlog.state_machine.commands import call, queued
 from raftlog.state_machine.commands.context import CommandContext, applying
 from raftlog.state_machine.commands.registry import Registry, registry
 from raftlog.state_machine.connection import INCOMPLETE_CHANGES, refuse_close_in_commands
 from raftlog.state_machine.failures import Blame, blame, encode_failure, lacks_schema
-from raftlog.state_machine.metadata.applied import Applied
 from raftlog.state_machine.metadata.sessions import Result
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import CommandResult
@@ -105,8 +104,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
     """
     command, body = call.find_command(commands, entry)
     context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
-    run = Run(None, Applied("", entry.index, entry.term, entry.log_time, b"", 0))
-    run.commands.append(context)
+    hooks: list[Callable[[], Any]] = []
 
     def function() -> Result:
         # A command that closes its connection would look like an outage, and be retried forever.
@@ -119,7 +117,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
             applying.command = None
         if connection.needs_rollback or connection.connection.info.transaction_status.name == "INERROR":
             raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
-        run.hooks, connection.run_on_commit = [hook[1] for hook in connection.run_on_commit], []
+        hooks[:], connection.run_on_commit = [hook[1] for hook in connection.run_on_commit], []
         return result
 
     def commit(result_of: Callable[[], Result]) -> None:
@@ -141,7 +139,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
         failure = _failure(connection, command, entry, error)
         commit(lambda: Result(FAILED, entry.index, encode_failure(failure, command.raises)))
     else:
-        after_commit(run, lambda: True)
+        after_commit(entry.index, hooks, [context], lambda: True)
 
 
 def _failure(connection: Any, command: Any, entry: Entry, error: BaseException) -> BaseException:

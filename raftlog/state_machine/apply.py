@@ -300,7 +300,7 @@ class DatabaseStateMachine:
             self.healthy, self.last_error = True, ""
         if run.has_queued:
             self.on_queued()
-        after_commit(run, self.is_leader)
+        after_commit(run.applied.index, run.hooks, run.commands, self.is_leader)
         if isinstance(run.cut, ApplyStopped):
             raise run.cut
 

@@ -49,7 +49,7 @@ class Entry(msgspec.Struct, frozen=True):
 class Run:
     """The effects of one transaction, kept until it commits. A Dispatcher fills it in; a rollback discards it."""
 
-    def __init__(self, cursor: Any, applied: Applied, mode: Mode = Mode.ALONE) -> None:
+    def __init__(self, cursor: Any, applied: Applied, mode: Mode) -> None:
         self.mode, self.cursor = mode, cursor
         self.has_queued = False  # whether an entry has queued a command
         self.sessions = Sessions(cursor, applied.sessions)
@@ -116,21 +116,21 @@ def entries(batch: EntryBatch) -> Iterator[Entry]:
             index += 1
 
 
-def after_commit(run: Run, is_leader: Callable[[], bool]) -> None:
-    """Run the on_commit hooks and, on the leader, the on_leader effects.
+def after_commit(
+    index: int, hooks: list[Callable[[], Any]], commands: list[CommandContext], is_leader: Callable[[], bool]
+) -> None:
+    """Run the on_commit hooks of the entries up to `index` and, on the leader, the on_leader effects.
 
     Exceptions are only logged, because the entries have already been applied.
     """
-    if not run.hooks and not run.commands:
-        return
-    effects = [(f"an on_commit hook of entries up to {run.applied.index}", hook) for hook in run.hooks]
-    if any(context.effects for context in run.commands) and is_leader():
+    effects = [(f"an on_commit hook of entries up to {index}", hook) for hook in hooks]
+    if any(context.effects for context in commands) and is_leader():
         effects += [
             (f"on_leader of entry {context.index} ({context.command})", effect)
-            for context in run.commands
+            for context in commands
             for effect in context.effects
         ]
-    applying.command, applying.is_over = run.commands[-1] if run.commands else None, True
+    applying.command, applying.is_over = commands[-1] if commands else None, True
     try:
         for what, effect in effects:
             try:

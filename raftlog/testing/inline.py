@@ -28,7 +28,7 @@ from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
-from raftlog.state_machine.batch import Entry, Run, after_commit
+from raftlog.state_machine.batch import Entry, after_commit
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.commands.call import find_command
 from raftlog.state_machine.commands.call import run as run_command
@@ -36,7 +36,6 @@ from raftlog.state_machine.commands.context import CommandContext, applying, is_
 from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.connection import INCOMPLETE_CHANGES
 from raftlog.state_machine.failures import Blame, blame, decode_failure, encode_failure
-from raftlog.state_machine.metadata.applied import Applied
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
 
@@ -226,12 +225,10 @@ class Inline:
     def _run_callbacks(self, context: CommandContext, hooks_before: int) -> None:
         """Run the command's on_commit() hooks, which Django would drop with the test's transaction, and its effects."""
         connection = connections[self.alias]
-        run = Run(None, Applied("", context.index, TERM, context.log_time, b"", 0))
-        run.commands.append(context)
-        hooks = connection.run_on_commit
-        connection.run_on_commit, run.hooks = hooks[:hooks_before], [hook[1] for hook in hooks[hooks_before:]]
+        hooks = [hook[1] for hook in connection.run_on_commit[hooks_before:]]
+        del connection.run_on_commit[hooks_before:]
         with connection.execute_wrapper(_refuse_rows):
-            after_commit(run, lambda: True)
+            after_commit(context.index, hooks, [context], lambda: True)
         connection.needs_rollback = False  # see _refuse_rows()
 
 

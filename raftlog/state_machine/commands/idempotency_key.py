@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from itertools import count
 from typing import Any, Final, NamedTuple
 
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments
@@ -39,28 +40,16 @@ class IdempotencyName(NamedTuple):
 # Keys for the commands that one request proposes
 
 
-class _Numbered:
-    """Belongs to the context of one request, and has no lock."""
-
-    def __init__(self, name: IdempotencyName) -> None:
-        self._scope = name.scope
-        # Leave room for the number by replacing a long key with its digest.
-        is_short = len(name.key) <= MAX_KEY_LENGTH - 10
-        self._key = name.key if is_short else codec.digest(name.key).hex()
-        self._count = 0  # how many keys next() has given
-
-    def next(self) -> IdempotencyName:
-        self._count += 1
-        return IdempotencyName(self._scope, f"{self._key}/{self._count}")
-
-
-_numbered: ContextVar[_Numbered | None] = ContextVar("raftlog_numbered_keys", default=None)
+_numbered: ContextVar[Iterator[IdempotencyName] | None] = ContextVar("raftlog_numbered_keys", default=None)
 
 
 @contextmanager
 def numbered_keys(scope: str, key: str) -> Iterator[None]:
     """Within this context, commands proposed without a key get `key`/1, `key`/2, … in order."""
-    token = _numbered.set(_Numbered(IdempotencyName(scope, key)))
+    # Leave room for the number by replacing a long key with its digest.
+    prefix = key if len(key) <= MAX_KEY_LENGTH - 10 else codec.digest(key).hex()
+    # Unlike a generator, map() may be advanced by several threads of the request at once.
+    token = _numbered.set(map(lambda number: IdempotencyName(scope, f"{prefix}/{number}"), count(1)))  # noqa: C417
     try:
         yield
     finally:
@@ -70,4 +59,4 @@ def numbered_keys(scope: str, key: str) -> Iterator[None]:
 def next_key() -> IdempotencyName | None:
     """The next key of numbered_keys(), for a command without one of its own."""
     numbered = _numbered.get()
-    return numbered.next() if numbered is not None else None
+    return next(numbered) if numbered is not None else None

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import functools
 import threading
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -45,22 +46,18 @@ class CommandFunction:
         self.arguments = Arguments(function)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
         self._name = name  # the only mutable field: if "", `name` fills it in, with the same value in any thread
-        self.__name__ = function.__name__
-        self.__qualname__ = function.__qualname__
-        self.__module__ = function.__module__
-        self.__doc__ = function.__doc__
-        self.__wrapped__ = function
+        functools.update_wrapper(self, function, updated=())  # type: ignore[arg-type]
 
     @property
     def name(self) -> str:
         """The name in the log. Defaults to the app label (or the module, outside an app) and the function name."""
         if not self._name:
             app = apps.get_containing_app_config(self.__module__)
-            self._name = f"{app.label if app else self.__module__}.{self.__name__}"
+            self._name = f"{app.label if app else self.__module__}.{self.function.__name__}"
         return self._name
 
     def __repr__(self) -> str:
-        return f"<Command {self.__module__}.{self.__qualname__} version {self.version}>"
+        return f"<Command {self.__module__}.{self.function.__qualname__} version {self.version}>"
 
     def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
         """Return the body of an entry. `max_bytes` applies unless the command has its own limit.
