@@ -88,11 +88,6 @@ class Effects:
         is_the_same = self.contention.transaction in (None, self.transactions)
         return self.can_retry and is_the_same and self.contention.needs_write_lock(self.attempt)
 
-    def note_final_effect(self) -> None:
-        self.count += 1
-        if self.outer is not None:
-            self.outer.note_final_effect()
-
 
 _effects: ContextVar[Effects | None] = ContextVar("raftlog_effects", default=None)
 
@@ -102,19 +97,23 @@ def current() -> Effects | None:
     return _effects.get()
 
 
+def _enclosing() -> Iterator[Effects]:
+    """Yield the effects of the current work, and then of each that encloses it."""
+    effects = _effects.get()
+    while effects is not None:
+        yield effects
+        effects = effects.outer
+
+
 def note_final_effect() -> None:
     """Record an irreversible effect: a committed entry, a proposed command or an unknown outcome."""
-    effects = _effects.get()
-    if effects is not None:
-        effects.note_final_effect()
+    for effects in _enclosing():
+        effects.count += 1
 
 
 def to_retry() -> Effects | None:
     """Return the current work, or one that encloses it, if it must be retried."""
-    effects = _effects.get()
-    while effects is not None and not effects.must_retry:
-        effects = effects.outer
-    return effects
+    return next((effects for effects in _enclosing() if effects.must_retry), None)
 
 
 def restart_if_conflicted() -> None:
@@ -125,10 +124,8 @@ def restart_if_conflicted() -> None:
 
 def note_destroyed_file() -> None:
     """Record that a stored file may have been deleted or overwritten."""
-    effects = _effects.get()
-    while effects is not None:
+    for effects in _enclosing():
         effects.has_destroyed_file = True
-        effects = effects.outer
 
 
 def note_conflict() -> None:
@@ -160,10 +157,9 @@ def own_retries() -> Iterator[None]:
 
 def note_failure(error: BaseException) -> None:
     """Record a failed proposal or read, so that the current work sees it even if other code swallows the exception."""
-    effects = _effects.get()
-    while effects is not None and isinstance(error, ProposalError | ReadNotConfirmed):
-        effects.failure = error
-        effects = effects.outer
+    if isinstance(error, ProposalError | ReadNotConfirmed):
+        for effects in _enclosing():
+            effects.failure = error
 
 
 @contextmanager

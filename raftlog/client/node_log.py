@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from raftlog.aliases import is_second_alias
 from raftlog.client import effects, propose
 from raftlog.client.exceptions import (
+    DatabaseLocked,
     DatabaseMissing,
     TransactionNotProposed,
     TransactionOutcomeUnknown,
@@ -31,6 +32,21 @@ from raftlog.state_machine.transactions.write_set import WriteSet
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 MAX_ALLOCATING = 8  # concurrent requests for keys per process; further threads wait here
+
+
+@contextmanager
+def _as_transaction_errors() -> Iterator[None]:
+    """Convert NotProposed to the error that a query raises, and record failures for the current unit of work."""
+    try:
+        yield
+    except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
+        effects.note_failure(failure)
+        raise
+    except WriteLockHeld:  # the caller waits for the lock and retries
+        raise
+    except NotProposed as error:
+        effects.note_failure(refusal := TransactionNotProposed(f"nothing was done: {error}"))
+        raise refusal from error
 
 
 class NodeLog:
@@ -58,39 +74,38 @@ class NodeLog:
             lock.applied()
         return apply_result
 
+    @_as_transaction_errors()
     def _send_fragment(self, body: bytes) -> ApplyResult:
         try:
             return self._propose(FRAGMENT, body)
         except TransactionOutcomeUnknown as error:  # a fragment commits nothing
             reason = f"a fragment of the transaction got no answer within {self.timeout:g} s"
-            failure = TransactionNotProposed(f"nothing was done: {reason}. Try again")
-            effects.note_failure(failure)
-            raise failure from error
+            raise TransactionNotProposed(f"nothing was done: {reason}. Try again") from error
 
     def require_space(self, log: int, database: int) -> None:
-        try:
+        with _as_transaction_errors():
             reason = propose.missing_space(RequiredSpace(log, database))
-        except NotProposed as error:
-            failure = TransactionNotProposed(f"nothing was done: {error}")
-            effects.note_failure(failure)
-            raise failure from error
         if reason:
             raise TransactionTooLarge(f"database or disk is full: nothing was changed, because {reason}")
 
+    @_as_transaction_errors()
     def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> HeldWriteLock | None:
         covering = self._write_locks.schema_lock()
         if covering is not None and (not is_schema_lock or covering.thread is threading.current_thread()):
             return None
-        try:
+        with Wait(WaitEvent.LOCK):
             return self._write_locks.take(user, timeout, self.timeout, is_schema_lock=is_schema_lock)
-        except TransactionNotProposed as failure:
-            effects.note_failure(failure)
-            raise
 
     def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
-        return self._write_locks.lock_rows(user, rows, min(timeout, self.timeout))
+        timeout = min(timeout, self.timeout)
+        try:
+            with Wait(WaitEvent.LOCK, *{table for (table, _), _ in rows}):
+                return self._write_locks.take(user, timeout, timeout, rows=rows)
+        except (DatabaseLocked, NotProposed):
+            return None
 
     @forks.using_node
+    @_as_transaction_errors()
     def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         reason = f"no leader has answered after {self.timeout:g} s"
         try:
@@ -99,10 +114,7 @@ class NodeLog:
         except RaftlogError as error:
             keys, reason = None, str(error)
         if keys is None:
-            text = f"nothing was done: there are no primary keys for {key_request.table}: {reason}. Try again"
-            failure = TransactionNotProposed(text)
-            effects.note_failure(failure)
-            raise failure
+            raise NotProposed(f"there are no primary keys for {key_request.table}: {reason}. Try again")
         return keys
 
     @forks.using_node
@@ -132,21 +144,12 @@ class NodeLog:
         if (rounds := current_rounds()).is_alone():
             rounds.wait(self.timeout)
 
+    @_as_transaction_errors()
     def _propose(self, kind: int, body: bytes, write_lock: HeldWriteLock | None = None) -> ApplyResult:
         """Propose an entry and wait for it. Raises TransactionNotProposed, TransactionOutcomeUnknown."""
         reserved = write_lock.use if write_lock is not None else None
-        try:
-            outcome = propose.EntryProposal(body, self.timeout, kind, reserved, waits_for_progress=True).propose()
-            return apply_result_of(outcome)
-        except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
-            effects.note_failure(failure)
-            raise
-        except WriteLockHeld:
-            raise
-        except NotProposed as error:
-            refusal = TransactionNotProposed(f"nothing was done: {error}")
-            effects.note_failure(refusal)
-            raise refusal from error
+        entry = propose.EntryProposal(body, self.timeout, kind, reserved, waits_for_progress=True)
+        return apply_result_of(entry.propose())
 
 
 def apply_result_of(outcome: Outcome) -> ApplyResult:

@@ -146,7 +146,10 @@ def inline_proposer() -> InlineProposer | None:
 
 
 def lasting_session() -> ClientSession:
-    """Like current_session(), but replace one that may have expired. An entry of that would waste its write lock."""
+    """Return the current session, or a new one if it may have expired.
+
+    The cluster rejects an entry from an expired session, so a transaction would have waited for its lock in vain.
+    """
     session = _process.current()
     with _process.lock:
         if _process.session is session and clock.monotonic() - session.used_at > SESSION_TTL / 2e6:
@@ -209,10 +212,6 @@ class EntryProposal:
     def _remaining(self) -> float:
         return max(self._deadline - clock.monotonic(), 0.001)
 
-    def _answer_timeout(self) -> float:
-        """Return the seconds to wait for an answer, which is slightly longer than the node itself waits."""
-        return self._remaining() + ANSWER_GRACE
-
     def _wait(self, pending: Pending) -> Outcome | None:
         return pending.session.wait(
             pending, pending.sequence, self._remaining(), waits_for_progress=self._waits_for_progress
@@ -235,7 +234,7 @@ class EntryProposal:
             pending = await _without_blocking(self._submit)
             try:
                 if not self._waits_for_progress:
-                    await pending.wait_async(self._answer_timeout())
+                    await pending.wait_async(self._remaining() + ANSWER_GRACE)
                 elif await pending.wait_async(self._remaining()) is None:
                     await asyncio.to_thread(self._wait, pending)
             finally:  # also when the task is cancelled
@@ -247,12 +246,12 @@ class EntryProposal:
     @forks.using_node
     def propose_again(self, proposal_id: str) -> Outcome:
         """Propose the entry with the ID of an earlier attempt, and block. Raises OutcomeUnknown, SessionExpired."""
-        return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._answer_timeout()))
+        return self._repeated(proposal_id, self._repeat(proposal_id).wait(self._remaining() + ANSWER_GRACE))
 
     async def propose_again_async(self, proposal_id: str) -> Outcome:
         """Asynchronous version of propose_again()."""
         answer = await _without_blocking(self._repeat, proposal_id)
-        return self._repeated(proposal_id, await answer.wait_async(self._answer_timeout()))
+        return self._repeated(proposal_id, await answer.wait_async(self._remaining() + ANSWER_GRACE))
 
     def _submit(self) -> Pending:
         """Propose the entry without waiting for its outcome, opening the session first if necessary."""

@@ -55,7 +55,7 @@ class ReadRounds:
         # Protects the fields below. The proposer is called without it.
         self._lock = threading.Lock()
         # The request that is in flight, if any.
-        self._under_way: _Request | None = None
+        self._in_flight: _Request | None = None
         # The request shared by callers that arrived while another one was in flight, if any.
         self._next: _Request | None = None
 
@@ -108,7 +108,7 @@ class ReadRounds:
     def refresh(self, timeout: float) -> None:
         """Refresh `newest` unless a request is in flight. Does not block, so an event loop may call it."""
         with self._lock:
-            if self._is_under_way():
+            if self._is_in_flight():
                 return
         request, is_to_send = self._join(timeout)
         if is_to_send and getattr(self.proposer, "may_block", bool)():
@@ -121,18 +121,18 @@ class ReadRounds:
         with self._lock:
             request = self._next = self._next or _Request()
             request.deadline = max(request.deadline, clock.monotonic() + timeout)
-            if self._is_under_way():
+            if self._is_in_flight():
                 return request, False
             self._begin(request)
             return request, True
 
-    def _is_under_way(self) -> bool:
+    def _is_in_flight(self) -> bool:
         """Return whether a request is in flight and not overdue. Called with the lock held."""
-        return self._under_way is not None and clock.monotonic() < self._under_way.deadline + ANSWER_GRACE
+        return self._in_flight is not None and clock.monotonic() < self._in_flight.deadline + ANSWER_GRACE
 
     def _begin(self, request: _Request) -> None:
         """Mark the request as sent, so that no more callers join it. Called with the lock held."""
-        self._under_way, self._next = request, None
+        self._in_flight, self._next = request, None
         request.as_of = clock.monotonic()
 
     def _send(self, request: _Request | None) -> None:
@@ -154,8 +154,8 @@ class ReadRounds:
         with self._lock:
             if isinstance(answer, Confirmed) and (self.newest is None or answer.as_of > self.newest.as_of):
                 self.newest = answer
-            if self._under_way is request:  # otherwise it was overdue, and another one was sent
-                self._under_way = None
+            if self._in_flight is request:  # otherwise it was overdue, and another one was sent
+                self._in_flight = None
                 following = self._next
                 if following is not None:
                     self._begin(following)

@@ -1,6 +1,6 @@
 """linearizable() and max_staleness() choose how recent the reads of one block must be (rule: fresh reads).
 
-On entry they wait until this host's database is recent enough. With a raftlog ENGINE, their limit also replaces
+On entry they wait until this host's database is recent enough. Their limit also replaces
 RAFTLOG["MAX_STALENESS"] for the statements in the block (backends/freshness.py).
 
 Test databases apply entries inline, so there is nothing to wait for. A Barrier is immutable and therefore thread-safe.
@@ -100,7 +100,7 @@ def catch_up_if_possible() -> None:
             current_rounds().confirm(0.0, STALENESS_TIMEOUT)
 
 
-class Barrier:
+class Barrier(contextlib.ContextDecorator):
     """Waits until reads have the guarantee. Use it with `with`, `async with` or `await`, or as a decorator.
 
     Args:
@@ -184,12 +184,7 @@ class Barrier:
 
             return async_wrapper  # type: ignore[return-value]
 
-        @functools.wraps(function)
-        def wrapper(*args: Any, **kwargs: Any) -> Any:
-            with self:
-                return function(*args, **kwargs)
-
-        return wrapper  # type: ignore[return-value]
+        return super().__call__(function)
 
 
 @overload

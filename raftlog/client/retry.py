@@ -162,7 +162,7 @@ def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, conte
         for each in connections.all(initialized_only=True) if work.can_retry else ():
             if isinstance(each, BackendPort):
                 each.rule_out_conflicts()
-        work.note_final_effect()
+        effects.note_final_effect()
     return execute(sql, params, many, context)
 
 

@@ -14,7 +14,7 @@ from raftlog.state_machine.transactions.certify import ApplyResult
 
 
 class ServerLog(NodeLog):
-    """This process's own session would not do: with one voter, it queues all calls while the node stops."""
+    """With one voter, this process's own session queues all calls while the node stops, so the node cannot use it."""
 
     def __init__(self, server: Any, timeout: float) -> None:
         super().__init__()
@@ -29,7 +29,7 @@ class ServerLog(NodeLog):
         return self._rounds.confirm(max_age, self.timeout).as_of
 
     def wake_node(self) -> None:
-        """It is running."""
+        """Do nothing, because the caller is a thread of the running node."""
 
     def require_space(self, log: int, database: int) -> None:
         """A command is in the log already, so it cannot be refused."""

@@ -8,17 +8,9 @@ from typing import Any, Protocol
 
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import WriteSet
-
-
-class Applier(Protocol):
-    """What InlineLog needs from a connection's TransactionApplier, for either vendor."""
-
-    @property
-    def applied_index(self) -> int: ...
-
-    def apply_alone(self, index: int, body: bytes) -> ApplyResult: ...
 
 
 class TransactionLog(Protocol):
@@ -94,7 +86,7 @@ class InlineLog:
     def __init__(self) -> None:
         self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Applier, lock: HeldWriteLock | None) -> ApplyResult:
+    def commit(self, write_set: WriteSet, body: bytes, applier: BaseApplier, lock: HeldWriteLock | None) -> ApplyResult:
         index = applier.applied_index + 1
         apply_result = applier.apply_alone(index, body)
         for observer in self.observers:

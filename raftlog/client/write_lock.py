@@ -15,18 +15,18 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from raftlog.client import propose
-from raftlog.client.exceptions import DatabaseLocked, TransactionNotProposed, WriteLockLost
+from raftlog.client.exceptions import DatabaseLocked, WriteLockLost
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.consensus.entries import proposal_key
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, RowName, WriteLockClaim
+from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.ports import LONG_ENTRY
 
-RENEWED_EVERY: Final = 0.5  # seconds
+RENEWED_EVERY: Final = 0.5  # seconds between renewals
 TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait for the next one
-MAX_ASKED: Final = 48  # concurrent lock requests per process; further threads wait here
+MAX_REQUESTS: Final = 48  # concurrent lock requests per process; further threads wait here
 RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is restarting
 
 Result = TypeVar("Result")
@@ -160,7 +160,7 @@ class ClusterWriteLocks:
         # The thread that renews the locks. take() starts it, and it resets this to None when no lock is held.
         self._renewer: threading.Thread | None = None
         self._stopping = threading.Event()  # wakes the renewer early
-        self._asking = threading.BoundedSemaphore(MAX_ASKED)
+        self._asking = threading.BoundedSemaphore(MAX_REQUESTS)
 
     def schema_lock(self) -> HeldWriteLock | None:
         """Return the schema lock that a thread of this process holds, if any."""
@@ -168,22 +168,10 @@ class ClusterWriteLocks:
             return next((each for each in self._held if each.claim.is_schema_lock and not each.is_released), None)
 
     def take(self, user: object, timeout: float, leader_timeout: float, **kind: Any) -> HeldWriteLock:
-        """See TransactionLog.take_write_lock()."""
-        with Wait(WaitEvent.LOCK):
-            return self._take(user, timeout, leader_timeout, **kind)
-
-    def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
-        """See TransactionLog.lock_rows()."""
-        try:
-            with Wait(WaitEvent.LOCK, *{table for (table, _), _ in rows}):
-                return self._take(user, timeout, timeout, rows=rows)
-        except (DatabaseLocked, TransactionNotProposed):
-            return None
-
-    def _take(self, user: object, timeout: float, leader_timeout: float, **kind: Any) -> HeldWriteLock:
+        """Take a lock for as long as `user` exists. `kind` goes into the claim. Raises DatabaseLocked, NotProposed."""
         gives_up_at = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
-            raise locked(f"{MAX_ASKED} threads of this process are waiting for the write lock", timeout)
+            raise locked(f"{MAX_REQUESTS} threads of this process are waiting for the write lock", timeout)
         try:
             session = propose.lasting_session()
             sequence = session.reserve()
@@ -196,8 +184,6 @@ class ClusterWriteLocks:
             except BaseException:
                 held.release()
                 raise
-        except NotProposed as error:
-            raise TransactionNotProposed(f"nothing was done: {error}") from error
         finally:
             self._asking.release()
         self._keep(held, user)

@@ -88,7 +88,7 @@ class Comparison(Component):
         # Guards `divergence`. Only the first finding counts, whether from this thread or from a scan.
         self._declaring = threading.Lock()
         self.add_thread("compare", self._compare_main)
-        self._watch.has_judge = True
+        self._watch.is_compared = True
         self._watch.has_peers = lambda: not self.is_alone()
         if self._watch.diverged:  # from before a restart
             service.state.stop_serving(self._watch.diverged)

@@ -43,8 +43,8 @@ class Watch:
     def __init__(self, history: History, diverged: str) -> None:
         self.history = history  # start_over() replaces it
         # Whether a thread compares this node with others, and so resolves held entries. Set before apply starts.
-        self.has_judge = False
-        # Whether the cluster has other voters. Set with has_judge.
+        self.is_compared = False
+        # Whether the cluster has other voters. Set with is_compared.
         self.has_peers: Callable[[], bool] = lambda: False
         # A schema entry applied here whose caller is waiting for the other nodes, or 0. Changes: confirm().
         self.unconfirmed = 0
@@ -59,22 +59,22 @@ class Watch:
         # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
         self._unhashed: Unhashed = {}  # what note_unhashed() has noted since take_unhashed()
-        # Its lock guards every write to a field except has_judge and has_peers. A single field is read without it.
+        # Its lock guards every write to a field except is_compared and has_peers. A single field is read without it.
         self._condition = threading.Condition()
         # The latest held entry, which may have been applied since (see `held`). Changes: hold(), start_over().
         self._held: Held | None = None
         # The last entry for which this node's result was accepted. Changes: accept().
-        self._settled = 0
+        self._accepted = 0
         self._stopping = False  # set by stop(), and never cleared
 
     # Called by the apply thread
 
     def must_hold(self, index: int) -> bool:
         """Whether this node's rejection of entry `index` still needs confirmation."""
-        return self.has_judge and self._settled != index
+        return self.is_compared and self._accepted != index
 
     def hold(self, held: Held) -> None:
-        """Wait until the entry is settled, this database has diverged or needs a snapshot, or the node stops."""
+        """Wait until the entry is accepted, this database has diverged or needs a snapshot, or the node stops."""
         with self._condition:
             self._held = held
             self._condition.notify_all()
@@ -126,7 +126,7 @@ class Watch:
                 self.unconfirmed = index
                 self._condition.notify_all()
                 self._condition.wait_for(
-                    lambda: self._settled == index or self._snapshot_wanted or self.diverged or self._stopping,
+                    lambda: self._accepted == index or self._snapshot_wanted or self.diverged or self._stopping,
                     CONFIRM_TIMEOUT,
                 )
                 self.unconfirmed = 0
@@ -150,7 +150,7 @@ class Watch:
     def accept(self, index: int) -> None:
         """Accept this node's result for entry `index`: a majority agrees, or no node rejects an unconfirmed entry."""
         with self._condition:
-            self._settled = index
+            self._accepted = index
             self._condition.notify_all()
 
     def want_snapshot(self, history: History, index: int, reason: str) -> None:

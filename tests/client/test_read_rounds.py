@@ -75,7 +75,7 @@ def test_a_question_gets_the_longest_timeout_of_its_callers(node):
 def test_a_node_that_never_answers_delays_no_caller_beyond_its_own_time_limit(node):
     rounds = ReadRounds(node)
     rounds.ask(0.001)
-    rounds._under_way.deadline = clock.monotonic() - read_rounds.ANSWER_GRACE
+    rounds._in_flight.deadline = clock.monotonic() - read_rounds.ANSWER_GRACE
     with pytest.raises(ReadNotConfirmed, match=r"confirmed nothing within 0\.01 s"):
         rounds.wait(0.01)
     assert len(node.asked) == 2  # the first question has no answer in time, and a second one was sent

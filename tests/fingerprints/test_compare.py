@@ -100,7 +100,7 @@ def test_a_node_has_diverged_if_a_majority_has_another_hash(monkeypatch, voters,
 def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, expected):
     comparison, _ = made(voters, peers, monkeypatch=monkeypatch)
     watch = comparison._watch = Watch(History(START, b"0" * 16), "")
-    watch.has_judge = True
+    watch.is_compared = True
     watch._held = Held(11, A, Unexplained("t", (1,), "is not as the transaction saw it"))
     comparison.compare()
     assert watch.must_hold(11) == (expected != "settled")
@@ -122,7 +122,7 @@ def test_comparisons_slow_down_only_while_all_peers_are_in_sync_at_the_last_entr
 def holding(comparison):
     """Make the comparison's node hold entry 11, which its database has rejected."""
     watch = comparison._watch = Watch(History(START, b"0" * 16), "")
-    watch.has_judge = True
+    watch.is_compared = True
     watch._held = Held(11, A, Unexplained("", None, "no such function", is_refusal=True))
     return watch
 

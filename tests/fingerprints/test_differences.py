@@ -159,7 +159,7 @@ def held(replicated_sqlite):
     """A thread applies entry 5, which updates a row that was edited by hand before."""
     with replicated_sqlite():
         machine, log = DatabaseStateMachine("default"), Log()
-        machine.watch.has_judge = True
+        machine.watch.is_compared = True
         log.transaction(Inserts(0, [[1, "a", 1], [2, "b", 2]]), base=3)
         log.transaction(Updates(0, [2], [[1, OLD, 7]]), base=4)
         apply_all(machine, log.writer.payloads[:4])

@@ -31,7 +31,7 @@ def test_a_command_fails_once_the_other_hosts_have_confirmed_its_error(sqlite, m
     known, command, held = Registry(), Command(add, name="add"), []
     known.add(command)
     machine = DatabaseStateMachine("default", commands=known)
-    machine.watch.has_judge = True
+    machine.watch.is_compared = True
 
     def confirm(entry):
         held.append((entry.index, machine.last_applied))
