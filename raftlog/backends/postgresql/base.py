@@ -49,8 +49,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             raise ImproperlyConfigured(
                 f"settings.DATABASES[{self.alias!r}]['OPTIONS']['isolation'] is for SQLite: use 'isolation_level'."
             )
-        if self._is_replicated and "cursor_factory" not in self.settings_dict["OPTIONS"]:
-            params["cursor_factory"] = guarded.ServerBindingCursor if self._binds_on_server else guarded.Cursor
         return params | direct_parameters() if self._is_direct else params
 
     @property
@@ -70,7 +68,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return self._intercept(connection)
 
     def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
-        connection.server_cursor_factory = guarded.NamedServerBindingCursor
+        connection.server_cursor_factory = guarded.guarded_class(psycopg.ServerCursor)
         parameters = {name: value for name, value in self.get_connection_params().items() if name != "autocommit"}
         connection.interceptor = StatementInterceptor(
             connection, log_for(self.alias), parameters, max_bytes=max_transaction_bytes()
@@ -92,10 +90,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if self._is_replicated and isinstance(cursor, psycopg.Cursor | psycopg.ServerCursor):
             cursor.__class__ = guarded.guarded_class(type(cursor))
         return super()._prepare_cursor(cursor)  # type: ignore[misc]
-
-    @property
-    def _binds_on_server(self) -> bool:
-        return self.settings_dict["OPTIONS"].get("server_side_binding") is True
 
     def ensure_connection(self) -> None:
         # The connection may have been terminated because it blocked the log, or because the primary has changed.

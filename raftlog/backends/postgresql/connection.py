@@ -10,7 +10,6 @@ from contextlib import contextmanager
 from typing import Any, NoReturn
 
 import psycopg
-from django.db.backends.postgresql import base as stock
 from psycopg.generators import PQGen  # type: ignore[attr-defined]
 from psycopg.pq import TransactionStatus
 
@@ -64,18 +63,6 @@ class GuardedCursor:
             yield opened
 
 
-class Cursor(GuardedCursor, stock.Cursor):
-    """Django's default cursor, which interpolates parameters on the client."""
-
-
-class ServerBindingCursor(GuardedCursor, stock.ServerBindingCursor):
-    """The cursor for OPTIONS["server_side_binding"], which sends parameters separately."""
-
-
-class NamedServerBindingCursor(GuardedCursor, psycopg.ServerCursor):
-    """A named cursor under OPTIONS["server_side_binding"]."""
-
-
 def guarded_class(own: type) -> Any:
     """Return the cursor class `own`, extended so that its statements go through StatementInterceptor."""
     return own if issubclass(own, GuardedCursor) else guarded_cursor(own, _guard_for)
@@ -102,7 +89,7 @@ class Connection(WatchedConnection):
 
     @cursor_factory.setter
     def cursor_factory(self, own: type) -> None:
-        """A backend that derives from raftlog's may choose a cursor class of its own."""
+        """Guard whichever class Django, the project's OPTIONS or a derived backend has chosen."""
         self._cursor_factory = guarded_class(own)
 
     @property

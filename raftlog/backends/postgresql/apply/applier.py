@@ -249,8 +249,8 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        with transaction_block(self.cursor, "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"):
-            self.cursor.execute("SET LOCAL raftlog.rows = '+'")
+        begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL raftlog.rows = '+'"
+        with transaction_block(self.cursor, begin):
             self.begun()
             yield
 
