@@ -50,8 +50,8 @@ class MemberDigest:
         self.node_id = node_id
         # The latest response to digest_status, or empty before the first. Set by poll().
         self.status: dict[str, Any] = {}
-        # Index -> (the entry at which the running hash began, its value at that index). Set by note_hashes().
-        self.hashes: dict[int, tuple[int, bytes]] = {}
+        # Index -> the running hash at that index. Set by note_hashes().
+        self.hashes: dict[int, bytes] = {}
         self.error = ""  # the first failure, if any; set by poll() and attempt()
         self._digest = digest
         self._timeout = timeout
@@ -82,7 +82,7 @@ class MemberDigest:
         for index in indices:
             answer = self.ask("fingerprint", {"index": index})
             if answer["at"] is not None:
-                self.hashes[index] = answer["since"], answer["at"]
+                self.hashes[index] = answer["at"]
 
     def attempt(self, work: Callable[[MemberDigest], object]) -> None:
         """Run `work` unless this member has already failed, recording any failure in `error`."""
@@ -217,7 +217,8 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
 
 def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
     lower, higher = sorted(int(each.status["index"]) for each in (member, other))
-    hashes_equal = _are_equal(member.hashes.get(lower), other.hashes.get(lower))
+    here, there = member.hashes.get(lower), other.hashes.get(lower)
+    hashes_equal = here == there if here and there else None  # None: a node no longer remembers it
     if lower == higher:
         ours, theirs = ({name: t["sum"] for name, t in each.status["tables"].items()} for each in (member, other))
         return ours == theirs and hashes_equal is not False
@@ -229,11 +230,6 @@ def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
             return False
         remainders.append({name: t["remainder"] for name, t in tables.items() if "remainder" in t})
     return bool(hashes_equal) and remainders[0] == remainders[1]
-
-
-def _are_equal(ours: tuple[int, bytes] | None, theirs: tuple[int, bytes] | None) -> bool | None:
-    """Compare two running hashes. Returns None if one is missing or they began at different entries."""
-    return ours == theirs if ours and theirs and ours[0] == theirs[0] else None
 
 
 def edited_tables(member: MemberDigest) -> Iterator[Data]:
@@ -290,16 +286,10 @@ def compare(
 
 def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
     """Find the entry at which the two running hashes diverge. If they are equal, no entry caused the difference."""
-    begun: set[int] = set()
 
     def value_at(node: MemberDigest, index: int) -> bytes | None:
-        if index in node.hashes:  # the node itself may have forgotten this one by now
-            since, value = node.hashes[index]
-        else:
-            answer = node.ask("fingerprint", {"index": index})
-            since, value = answer["since"], answer["at"]
-        begun.add(since)
-        return value if len(begun) == 1 else None  # hashes that began at different entries cannot be compared
+        # The node itself may have forgotten a noted hash by now.
+        return node.hashes.get(index) or node.ask("fingerprint", {"index": index})["at"]
 
     upto = min(int(reference.status["index"]), int(member.status["index"]))
     cause, index, is_exact = "unknown", upto, False

@@ -107,7 +107,6 @@ class Comparison(Component):
             "fingerprint": {
                 "index": index,
                 "value": (history.value_at(index) or b"").hex(),
-                "since": self._machine.fingerprint_since,
                 "in_sync": dict(self.in_sync),
             },
             "divergence": msgspec.to_builtins(self.divergence) if self.divergence is not None else None,
@@ -126,7 +125,6 @@ class Comparison(Component):
         return {
             "applied": applied,
             "value": watch.history.value_at(applied),
-            "since": self._machine.fingerprint_since,
             "at": watch.value_at(index),
             "differences": watch.history.differences_at(index),
             "failed": watch.history.has_failed_at(index) or (held is not None and held.index == index),
@@ -161,7 +159,7 @@ class Comparison(Component):
             self._watch.wait(HELD_INTERVAL if is_awaited else INTERVAL)
 
     def _is_quiet(self) -> bool:
-        """Whether another round could only find that a peer has reported an edit, or replaced its database."""
+        """Whether all peers are in sync, so that another round could only find an edit or a replaced database."""
         watch = self._watch
         is_open = watch.held is not None or watch.unconfirmed or self.differing or self.undecided
         return not is_open and all(self.in_sync.get(peer) == watch.history.last_index for peer in self._peers())
@@ -179,7 +177,7 @@ class Comparison(Component):
         for peer in self._peers():
             index = history.last_index
             answer = self._ask(peer, index)
-            if answer is None or answer["since"] != self._machine.fingerprint_since:
+            if answer is None:
                 continue
             mine, theirs = history.value_at(index), answer["at"]
             if theirs is None:
@@ -237,7 +235,7 @@ class Comparison(Component):
         is_all_known = all(answer["at"] is not None or answer["applied"] >= index for answer in answers.values())
         values: dict[str, bytes] = {self._node_id: mine} if mine is not None else {}
         for peer, answer in answers.items():
-            if answer["at"] is not None and answer["since"] == self._machine.fingerprint_since:
+            if answer["at"] is not None:
                 values[peer] = answer["at"]
         counted = Counter(value for node, value in values.items() if node in voters)
         best, count = counted.most_common(1)[0] if counted else (b"", 0)

@@ -19,7 +19,6 @@ class Migration(migrations.Migration):
                 ("applied_term", models.BigIntegerField()),
                 ("log_time", models.BigIntegerField()),
                 ("fingerprint", models.BinaryField()),
-                ("fingerprint_since", models.BigIntegerField()),
                 ("diverged", models.TextField()),
                 ("feature_version", models.IntegerField()),
             ],

@@ -64,8 +64,8 @@ GUARDED_BATCHES: Final = 8  # the number of batches that start in guarded mode a
 class DatabaseStateMachine:
     """Implements ports.StateMachine over `connections[alias]`.
 
-    Any thread may create it and read `last_applied`, `fingerprint_since`, `session_count`, `healthy`, `last_error` and
-    `watch` without a lock. Unless stated otherwise, only the apply thread changes fields and calls methods.
+    Any thread may create it and read `last_applied`, `session_count`, `healthy`, `last_error` and `watch` without a
+    lock. Unless stated otherwise, only the apply thread changes fields and calls methods.
     """
 
     max_entries = 256  # one transaction of about 25 to 250 ms
@@ -140,11 +140,6 @@ class DatabaseStateMachine:
     def release(self) -> str:
         """The database system and its version; "" while it is not open. Thread-safe."""
         return getattr(self._database, "release", "")
-
-    @property
-    def fingerprint_since(self) -> int:
-        """The running hash covers the entries after this index."""
-        return self._applied.fingerprint_since
 
     def position(self) -> tuple[str, int, int]:
         """Return the database's log position as (cluster id, applied index, term)."""

@@ -100,10 +100,9 @@ class Run:
 
     def passed(self, entry: Entry) -> None:
         """Advance past `entry`."""
-        since = self.applied.fingerprint_since
         cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
         position, version = (entry.index, entry.term, entry.log_time), self.applied.feature_version
-        self.applied = Applied(cluster_id, *position, self.running_hash, since, sessions, version)
+        self.applied = Applied(cluster_id, *position, self.running_hash, sessions, version)
 
 
 def entries(batch: EntryBatch) -> Iterator[Entry]:

@@ -53,7 +53,7 @@ class FakeMember:
 
     `kept` is the sum that the node keeps of its rows, if that is not the rows' own. `written` has the last entry that
     wrote a row, by key. `hashes` has one character for each entry: the running hash there. `standing` says why the
-    node applies nothing more. A test may set `since`, the entry with which the running hash began.
+    node applies nothing more.
     """
 
     def __init__(self, node_id, rows, *, index=9, kept=None, written=None, hashes="", error="", standing=""):
@@ -65,7 +65,6 @@ class FakeMember:
         tables = {"t": {"rows": count, "sum": total, "kept": kept}}
         self.status = {"index": index, "tables": tables, "rows": count, "standing": standing}
         self.values = hashes or "x" * index
-        self.since = 0
 
     @property
     def is_done(self):
@@ -74,12 +73,12 @@ class FakeMember:
     @property
     def hashes(self):
         """As ClusterDigest notes them: only at the entries where the nodes of these tests stand."""
-        return {at: (self.since, self.values[at - 1].encode()) for at in (6, 9) if at <= len(self.values)}
+        return {at: self.values[at - 1].encode() for at in (6, 9) if at <= len(self.values)}
 
     def ask(self, name, arguments):
         assert name == "fingerprint"
         at = arguments["index"]
-        return {"at": self.values[at - 1 : at].encode() or None, "since": self.since}
+        return {"at": self.values[at - 1 : at].encode() or None}
 
     def ask_about_rows(self, name, arguments):
         return ANSWERS[name](self.reader, arguments)
@@ -202,23 +201,14 @@ def test_a_node_that_did_not_answer_is_not_called_identical():
     assert report(FakeDigest(FakeMember("a", ROWS, error="is down")))["exit_code"] == INCOMPLETE
 
 
-def test_running_hashes_that_began_at_two_entries_are_not_compared():
-    other = FakeMember("b", ROWS, hashes="yyyyyyyyy")
-    other.since = 4
-    found = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))
-    assert (found["exit_code"], found["differences"]) == (IDENTICAL, [])
-
-
 def test_at_most_ten_rows_of_a_table_are_named():
     many = dict.fromkeys(range(1, 50), "x")
     found = report(FakeDigest(FakeMember("a", many), FakeMember("b", {}), FakeMember("c", many)))
     assert len(found["differences"][0]["rows"]) == MAX_ROWS
 
 
-@pytest.mark.parametrize(("hashes", "since"), [("x", 0), ("y" * 9, 4)], ids=["missing", "begun at another entry"])
-def test_the_cause_is_unknown_without_running_hashes_that_can_be_compared(hashes, since):
-    other = FakeMember("b", ROWS | {2: "zwei"}, hashes=hashes)
-    other.since = since
+def test_the_cause_is_unknown_without_running_hashes():
+    other = FakeMember("b", ROWS | {2: "zwei"}, hashes="x")
     [difference] = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))["differences"]
     assert difference["cause"] == "unknown"
 

@@ -39,7 +39,7 @@ def made(voters, peers, value=A, monkeypatch=None):
     """
     history = History(START, b"0" * 16)
     history.extend([Link(11, value, b"")], 11)
-    machine = types.SimpleNamespace(watch=Watch(history, ""), fingerprint_since=0, alias="default")
+    machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default")
     reported = []
 
     def ask(peer, name, arguments):
@@ -48,7 +48,7 @@ def made(voters, peers, value=A, monkeypatch=None):
         there, changes = peers[peer]
         values = {START: b"0" * 16, 11: there}
         at = values.get(arguments["index"])
-        return {"applied": 11, "value": there, "since": 0, "at": at, "differences": {}, "diverged": ""} | changes
+        return {"applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
 
     comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
     monkeypatch.setattr(comparison, "open_reader", MagicMock)
@@ -69,7 +69,6 @@ def made(voters, peers, value=A, monkeypatch=None):
         ("ab", {"b": (B, {})}, "undecided"),
         ("abcde", {"b": (B, {}), "c": (B, {})}, "undecided"),
         ("abcde", {"b": (B, {}), "c": (B, {}), "d": (B, {})}, "diverged"),
-        ("abc", {"b": (B, {"since": 7}), "c": (A, {})}, "in sync"),  # b's hash began later: no comparison
         ("abc", {"b": (A, {"diverged": "by its own word"}), "c": (A, {})}, "b"),
         ("a", {}, "in sync"),
     ],
@@ -161,13 +160,12 @@ def test_a_peer_that_was_healed_is_in_sync_again(monkeypatch):
     assert comparison.status()["fingerprint"] == {
         "index": 11,
         "value": A.hex(),
-        "since": 0,
         "in_sync": {"b": 11, "c": 11},
     }
 
 
 def test_a_node_that_had_diverged_before_a_restart_stops_serving_at_once():
-    machine = types.SimpleNamespace(watch=Watch(History(1, A), "from before"), fingerprint_since=0, alias="default")
+    machine = types.SimpleNamespace(watch=Watch(History(1, A), "from before"), alias="default")
     service = Service("abc")
     Comparison(service, machine, None, None, None)
     assert service.not_serving == ["from before"]

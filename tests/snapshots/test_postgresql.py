@@ -150,7 +150,7 @@ def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     connections[ALIAS].close()
     machine = DatabaseStateMachine(ALIAS)
     apply_all(machine, opened().payloads)
-    at = machine.position(), machine.fingerprint_since
+    at = machine.position()
     index = machine.last_applied
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", lambda index, term: LogBase(index=index, term=term))
     machine.notice_other_writers()  # the first look has nothing to compare with
@@ -158,7 +158,7 @@ def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     apply_all(machine, [NO_OP_PAYLOAD, NO_OP_PAYLOAD])
     snapshots.install_into(machine, tmp_path / "snapshot")
     machine.notice_other_writers()
-    assert (machine.position(), machine.fingerprint_since) == at
+    assert machine.position() == at
     assert machine.watch.changes == changes, "the install passes for a change by another program"
     apply_all(machine, [NO_OP_PAYLOAD])
     assert machine.last_applied == index + 1 == snapshots.make_durable(machine.alias)

@@ -37,10 +37,10 @@ ROW: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_appliedindex (id integer NOT NULL PRIMARY KEY CHECK (id = 1), "
     "schema_version integer NOT NULL, cluster_id varchar(32) NOT NULL, applied_index bigint NOT NULL, "
     "applied_term bigint NOT NULL, log_time bigint NOT NULL, fingerprint {bytes} NOT NULL, "
-    "fingerprint_since bigint NOT NULL, diverged text NOT NULL, versions {bytes}, sessions {bytes}, "
+    "diverged text NOT NULL, versions {bytes}, sessions {bytes}, "
     f"feature_version integer NOT NULL DEFAULT {FIRST})",
     "INSERT INTO raftlog_appliedindex (id, schema_version, cluster_id, applied_index, applied_term, log_time, "
-    f"fingerprint, fingerprint_since, diverged) VALUES (1, {SCHEMA_VERSION}, '', 0, 0, 0, {{empty}}, 0, '') "
+    f"fingerprint, diverged) VALUES (1, {SCHEMA_VERSION}, '', 0, 0, 0, {{empty}}, '') "
     "ON CONFLICT DO NOTHING",
 )
 
@@ -53,7 +53,6 @@ class Applied(msgspec.Struct, frozen=True):
     term: int
     log_time: int
     fingerprint: bytes
-    fingerprint_since: int
     sessions: bytes = b""
     feature_version: int = FIRST
 
@@ -62,8 +61,8 @@ def read_applied(connection: Any) -> Applied:
     """Read the row through a Django connection. Raises ApplyStopped if the row is missing."""
     with connection.cursor() as cursor:
         cursor.execute(
-            "SELECT cluster_id, applied_index, applied_term, log_time, fingerprint, fingerprint_since, sessions,"
-            " feature_version FROM raftlog_appliedindex"
+            "SELECT cluster_id, applied_index, applied_term, log_time, fingerprint, sessions, feature_version"
+            " FROM raftlog_appliedindex"
         )
         row = cursor.fetchone()
     if row is None:
@@ -71,17 +70,15 @@ def read_applied(connection: Any) -> Applied:
             f"the row of raftlog_appliedindex in DATABASES[{connection.alias!r}] is gone, so the applied index is not "
             "known. Restore the database from a peer or a backup"
         )
-    cluster_id, index, term, log_time, fingerprint, since, sessions, feature_version = row
-    return Applied(
-        cluster_id, index, term, log_time, bytes(fingerprint), since, bytes(sessions or b""), feature_version
-    )
+    cluster_id, index, term, log_time, fingerprint, sessions, feature_version = row
+    return Applied(cluster_id, index, term, log_time, bytes(fingerprint), bytes(sessions or b""), feature_version)
 
 
 def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes) -> None:
     """Write the row in the entries' transaction. Raises ApplyStopped if it is not at `before`."""
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"
-        " fingerprint = %s, fingerprint_since = %s, sessions = %s, feature_version = %s,"
+        " fingerprint = %s, sessions = %s, feature_version = %s,"
         " versions = %s WHERE id = 1 AND applied_index = %s",
         (*msgspec.structs.astuple(after), versions, before.index),
     )

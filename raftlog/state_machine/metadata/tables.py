@@ -43,9 +43,8 @@ class AppliedIndex(models.Model):
     applied_term: models.BigIntegerField[int, int] = models.BigIntegerField()
     # Log time of that entry, microseconds since the epoch. Replicated.
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
-    # The running hash at that entry (running_hash.py), and the index after which it was begun. Replicated.
+    # The running hash at that entry (running_hash.py). Replicated.
     fingerprint: models.BinaryField[bytes, bytes] = models.BinaryField()
-    fingerprint_since: models.BigIntegerField[int, int] = models.BigIntegerField()
     # How this database differs from that of the cluster's majority; "": no difference is known. Node-local.
     diverged: models.TextField[str, str] = models.TextField()
     # The cluster's feature version as of that entry (features.py). Replicated.
