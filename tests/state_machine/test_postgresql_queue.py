@@ -4,12 +4,19 @@ from contextlib import closing, nullcontext
 from itertools import takewhile
 
 import pytest
-from django.db import close_old_connections, connection, connections, transaction
+from django.db import IntegrityError, close_old_connections, connection, connections, transaction
 
 from raftlog.client.command import Command
+from raftlog.consensus.entries import COMMAND
+from raftlog.exceptions import ApplyStopped, CommandFailed, IdempotencyKeyReused
+from raftlog.node.command_runner import run_queued
+from raftlog.state_machine.batch import Entry
+from raftlog.state_machine.commands import idempotency
 from raftlog.state_machine.commands.registry import Registry
+from raftlog.state_machine.metadata.tables import IdempotencyKey
 from tests.backends import postgresql
 from tests.client.one_node import one_node
+from tests.state_machine.log import START, LogWriter, value_or_failure
 from tests.state_machine.warehouse import commands
 from tests.state_machine.warehouse.models import MODELS, Item
 
@@ -17,14 +24,22 @@ from tests.state_machine.warehouse.models import MODELS, Item
 @pytest.fixture
 def known():
     made = Registry()
-    for command in (commands.add_item, commands.add_item_as, commands.run_sql):
+    for command in (
+        commands.add_item,
+        commands.add_item_as,
+        commands.run_sql,
+        commands.take,
+        commands.order,
+        commands.swallow,
+        commands.fail,
+    ):
         made.add(command)
     return made
 
 
 @pytest.fixture
 def node(known, django_db_blocker):
-    with django_db_blocker.unblock(), one_node(postgresql.settings(0), *MODELS, commands=known) as made:
+    with django_db_blocker.unblock(), one_node(postgresql.settings(0), *MODELS, IdempotencyKey, commands=known) as made:
         yield made
 
 
@@ -133,3 +148,73 @@ def test_equal_notifications_are_folded_only_within_a_command(other):
     other.execute("NOTIFY work, '.'")
     with closing(other.notifies(timeout=60)) as received:
         assert "".join(takewhile(".".__ne__, (each.payload for each in received))) == "dd"
+
+
+def test_a_failed_command_changes_nothing_and_its_caller_gets_the_failure(other):
+    commands.add_item.propose(name="nail", stock=5)
+    with pytest.raises(commands.OutOfStock):
+        commands.take.propose(name="nail", quantity=9)
+    with pytest.raises(IntegrityError):
+        commands.add_item.propose(name="nail")
+    with pytest.raises(IntegrityError, match="foreign key"):  # it is deferred, so only the commit finds it
+        commands.order.propose(item_id=77, quantity=1)
+    with pytest.raises(CommandFailed, match="ValueError"):
+        commands.fail.propose(kind="value")
+    with pytest.raises(CommandFailed, match="TransactionManagementError"):
+        commands.swallow.propose(name="nail")
+    assert other.execute("SELECT name, stock FROM warehouse_item").fetchall() == [("nail", 5)]
+    assert not other.execute("SELECT FROM warehouse_order UNION ALL SELECT FROM raftlog_commands").rowcount
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments", "match"),
+    [
+        (commands.fail, {"kind": "memory"}, "entry 99, command 'warehouse.fail': MemoryError"),
+        (commands.get_or_add, {"name": "nail"}, "entry 99 .* which this node does not know"),
+    ],
+    ids=["an error of this node", "an unknown command"],
+)
+def test_a_command_that_only_this_node_cannot_run_gets_no_result(known, node, other, command, arguments, match):
+    applied = node.machine.last_applied
+    with pytest.raises(ApplyStopped, match=match):
+        run_queued(connections["default"], Entry(99, 1, START, LogWriter().add(command, **arguments)), known)
+    assert (node.machine.last_applied, names(other)) == (applied, [])
+
+
+def test_a_command_is_applied_once_although_its_entry_is_repeated_after_a_restart(node, other):
+    commands.add_item.propose(name="nail", stock=5)
+    assert commands.take.propose(name="nail", quantity=1) == 4
+    payload = [each for each in node.proposed if each[0] == COMMAND][-1]
+    node.restart()
+    outcomes = []
+    node.propose([payload], 10, outcomes.extend)
+    node.settle()
+    assert [value_or_failure(outcome) for outcome in outcomes] == [4]
+    assert other.execute("SELECT stock FROM warehouse_item").fetchall() == [(4,)]
+
+
+def take(key, quantity=1):
+    return commands.take.with_options(idempotency_key=key).propose(name="nail", quantity=quantity)
+
+
+def test_an_idempotency_key_counts_until_it_expires_by_log_time(node):
+    commands.add_item.propose(name="nail", stock=100)
+    assert [take("k"), take("k")] == [99, 99]
+    with pytest.raises(IdempotencyKeyReused):
+        take("k", quantity=2)
+    node.log_time += idempotency.KEY_TTL + 1
+    assert [take("k"), take("k")] == [98, 98]
+    assert IdempotencyKey.objects.get().log_time == node.log_time
+
+
+def test_idempotency_keys_that_have_expired_or_are_too_many_are_removed(node, monkeypatch):
+    monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
+    monkeypatch.setattr(idempotency, "MAX_KEYS", 3)
+    commands.add_item.propose(name="nail", stock=100)
+    for key in "abcde":
+        node.log_time += 1
+        take(key)
+    assert sorted(IdempotencyKey.objects.values_list("key", flat=True)) == ["c", "d", "e"]
+    node.log_time += idempotency.KEY_TTL + 1
+    take("f")
+    assert IdempotencyKey.objects.get().key == "f"
