@@ -57,9 +57,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return bool(self.alias != NO_DB_ALIAS)
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
-        if not self._is_replicated:
-            return super().get_new_connection(conn_params)
-        if self.pool:
+        if not self._is_replicated or self.pool:
             return super().get_new_connection(conn_params)
         level = self._chosen_isolation_level()
         self.isolation_level = level or IsolationLevel.READ_COMMITTED
