@@ -51,8 +51,6 @@ def is_own_session(session_id: bytes) -> bool:
 class Pending(PendingAnswer[Outcome]):
     """A proposed entry and its sequence number. The result is set with the session's lock held."""
 
-    __slots__ = ("sequence", "session")
-
     def __init__(self, session: ClientSession, sequence: int) -> None:
         super().__init__()
         self.session = session
