@@ -30,15 +30,13 @@ RESEND_INTERVAL: Final = 0.25  # seconds
 class Coordinator:
     """One node's reads, claims and allocations and, while it leads, the locks and sequences of the cluster.
 
-    `first_id` must be higher after each restart. Reads describes the other arguments.
+    `first_id` must be higher after each restart. Reads describes `has_files`.
     """
 
-    def __init__(
-        self, raft: Raft, first_id: int, observe: Callable[[float], None], has_files: Callable[[int], bool]
-    ) -> None:
+    def __init__(self, raft: Raft, first_id: int, has_files: Callable[[int], bool]) -> None:
         self._raft = raft
         # For this node's callers.
-        self.reads = Reads(raft, observe, has_files)
+        self.reads = Reads(raft, has_files)
         self.claims = Claims(raft)
         self._allocations = Allocations(first_id)
         self._resend_at = inf

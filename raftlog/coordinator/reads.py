@@ -25,17 +25,15 @@ RETRY_INTERVAL = 0.02  # seconds before a refused read is retried
 
 class _Read(NamedTuple):
     deadline: float
-    came_at: float
     done: ReadDone
 
 
 class Reads:
-    """All linearizable reads that wait on this node. `observe` gets the seconds that each confirmation took."""
+    """All linearizable reads that wait on this node. `has_files` tells whether an index has its files here."""
 
-    def __init__(self, raft: Raft, observe: Callable[[float], None], has_files: Callable[[int], bool]) -> None:
+    def __init__(self, raft: Raft, has_files: Callable[[int], bool]) -> None:
         self._has_files = has_files
         self._raft = raft
-        self._observe = observe
         self._next_id = 1
         # Request id -> a read that the leader has not answered yet.
         self._asked: dict[int, _Read] = {}
@@ -46,7 +44,7 @@ class Reads:
         self.waiting_for_apply: list[tuple[int, int, _Read]] = []
 
     def request(self, deadline: float, done: ReadDone, now: float) -> None:
-        self._ask(_Read(deadline, now, done), now)
+        self._ask(_Read(deadline, done), now)
 
     def _ask(self, read: _Read, now: float) -> None:
         request_id = self._next_id
@@ -65,7 +63,6 @@ class Reads:
                 self._retry.append(read)
                 self.retry_at = min(self.retry_at, now + RETRY_INTERVAL)
                 continue
-            self._observe(now - read.came_at)
             if self._has_rows_of(read_index):
                 ready.append((read.done, read_index, ""))
             else:

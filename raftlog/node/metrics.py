@@ -56,7 +56,6 @@ _STAGES: Final = {
     "sync": "writing and syncing this node's log",
     "commit": "append to commit",
     "apply": "commit to this node's database",
-    "read": "confirming a linearizable read",
     "total": "proposal to outcome",
 }
 

@@ -95,7 +95,7 @@ class ConsensusState(LogWriter):
         self._wall_clock = wall_clock
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
         self.files = FileProgress(raft)
-        self.coordinator = Coordinator(raft, wall_clock(), self.measures.reads.observe, self.files.has)
+        self.coordinator = Coordinator(raft, wall_clock(), self.files.has)
         self.proposals = Proposals(raft, self.coordinator.locks, self._log_time, max_waiting_proposals)
         self.apply_pace = ApplyPace()
         self._hard_state_store = hard_state_store

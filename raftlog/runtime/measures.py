@@ -80,8 +80,6 @@ class Measures:
         self.apply = StageTimer()
         # From a caller's proposal to its outcome, on the caller's node.
         self.total = Histogram()
-        # From a linearizable read to its confirmation by the leader. Changes: Reads.
-        self.reads = Histogram()
 
     def note(self, ready: Ready, now: float) -> None:
         if ready.is_new_leadership:
@@ -94,6 +92,6 @@ class Measures:
 
     def as_data(self) -> Mapping[str, Any]:
         """Stage -> its histogram, as plain data."""
-        stages = {"total": self.total, "read": self.reads, "sync": self.sync}
+        stages = {"total": self.total, "sync": self.sync}
         stages |= {"commit": self.commit.histogram, "apply": self.apply.histogram}
         return {name: histogram.as_data() for name, histogram in stages.items()}

@@ -3,7 +3,6 @@
 import pytest
 
 from raftlog.coordinator.reads import RETRY_INTERVAL, Reads
-from raftlog.runtime.measures import Histogram
 
 
 class FakeRaft:
@@ -23,7 +22,7 @@ def raft():
 
 @pytest.fixture
 def reads(raft):
-    return Reads(raft, Histogram().observe, lambda index: True)
+    return Reads(raft, lambda index: True)
 
 
 def done(index, reason):
@@ -49,14 +48,9 @@ def test_a_read_whose_index_is_applied_in_time_is_answered(reads, raft):
     assert reads.expire(9.0) == []
 
 
-def test_the_histogram_has_the_time_from_a_read_to_its_confirmation():
-    histogram = Histogram()
-    raft = FakeRaft()
-    reads = Reads(raft, histogram.observe, lambda index: True)
+def test_a_refused_read_is_asked_again(reads, raft):
     reads.request(5.0, done, 1.0)
     reads.confirmed([(1, 0)], 1.5)  # index 0 is a refusal: the read is asked again
-    assert sum(histogram.counts) == 0
     assert reads.expire(1.5 + RETRY_INTERVAL) == []
     assert raft.asked == [1, 2]
     assert reads.confirmed([(2, 10)], 2.0) == [(done, 10, "")]
-    assert (sum(histogram.counts), histogram.total) == (1, 1.0)
