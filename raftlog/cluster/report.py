@@ -111,6 +111,7 @@ class SelfReported(Struct, kw_only=True):
     divergence: Section | None = None
     disk: dict[str, int] | None = None
     snapshots: Section | None = None
+    scrub: Section | None = None
     waiting_proposals: int | None = None
     uptime: float | None = None
     version: str | None = None
