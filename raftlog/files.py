@@ -241,7 +241,7 @@ def _as_bytes(content: Any) -> Iterator[bytes]:
 
 def _is_test() -> bool:
     """Return whether a project's tests are running without a node of their own. Their files are simply local."""
-    if log_for(propose.limits().alias).holds_write_lock:
+    if log_for(propose.limits().alias).is_inline:
         return True
     try:
         return hasattr(propose.current_session().proposer, "of_this_thread")  # these nodes share one MEDIA_ROOT

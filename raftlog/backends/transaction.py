@@ -85,7 +85,7 @@ class BaseTransaction(ABC):
 
         Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
         """
-        if self.log.holds_write_lock or self.freshness.is_recent():
+        if self.log.is_inline or self.freshness.is_recent():
             return
         starts_work = self.freshness.starts_work
         if self._is_fresh_anyway():

@@ -52,7 +52,7 @@ def _as_transaction_errors() -> Iterator[None]:
 class NodeLog:
     """Proposes transactions through this host's node. Implements TransactionLog. Thread-safe."""
 
-    holds_write_lock = False
+    is_inline = False
 
     def __init__(self) -> None:
         # Seconds that a commit waits for its apply result.

@@ -48,7 +48,7 @@ def refuse_inside_transaction(alias: str, what: str) -> None:
             "cannot wait for later entries. Remove this call"
         )
     connection = connections[alias]
-    inside = is_inside_transaction(connection) if applies_inline(alias) else connection.in_atomic_block
+    inside = is_inside_transaction(connection) if log_for(alias).is_inline else connection.in_atomic_block
     # Without autocommit, the driver begins a transaction before any query.
     begins_by_itself = connection.connection is not None and not (connection.in_atomic_block or connection.autocommit)
     if (inside or begins_by_itself) and port_of(connection).may_have_snapshot():
@@ -57,11 +57,6 @@ def refuse_inside_transaction(alias: str, what: str) -> None:
             "snapshot. Call it before the atomic block. If ATOMIC_REQUESTS is on, mark the view with "
             "@transaction.non_atomic_requests"
         )
-
-
-def applies_inline(alias: str) -> bool:
-    """Return whether entries are applied by the connection that creates them, as in test databases."""
-    return log_for(alias).holds_write_lock
 
 
 @staleness.local_reads()
@@ -95,7 +90,7 @@ def see(alias: str, index: int, deadline: float, what: str) -> None:
 @forks.using_node
 def catch_up_if_possible() -> None:
     """Wait briefly for this host to be up to date, before local reads that must also work during an outage."""
-    if not applies_inline(propose.limits().alias):
+    if not log_for(propose.limits().alias).is_inline:
         with contextlib.suppress(ReadNotConfirmed):
             current_rounds().confirm(0.0, STALENESS_TIMEOUT)
 
@@ -138,7 +133,7 @@ class Barrier(contextlib.ContextDecorator):
     def _wait(self) -> None:
         alias = propose.limits().alias
         refuse_inside_transaction(alias, self._name)
-        if applies_inline(alias):
+        if log_for(alias).is_inline:
             return
         rounds = current_rounds()
         try:
@@ -154,7 +149,7 @@ class Barrier(contextlib.ContextDecorator):
             return
         alias = propose.limits().alias
         await sync_to_async(refuse_inside_transaction)(alias, self._name)
-        if applies_inline(alias):
+        if log_for(alias).is_inline:
             return
         rounds = await asyncio.to_thread(current_rounds)
         try:

@@ -16,8 +16,8 @@ from raftlog.state_machine.transactions.write_set import WriteSet
 class TransactionLog(Protocol):
     """Accepts the entries of one database. The connections of all threads share one log."""
 
-    # Whether the committing connection keeps the host's write lock until the entry is applied.
-    holds_write_lock: bool
+    # Whether this is a test database, whose connections apply their own entries under the host's write lock.
+    is_inline: bool
     # Seconds to wait for the node, a leader or a commit.
     timeout: float
     node_id: str  # this host's
@@ -41,7 +41,7 @@ class TransactionLog(Protocol):
         """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
         Returns None if no lock is needed, because this process has the schema lock. Do not call this while holding the
-        host's write lock, or if `holds_write_lock` is true.
+        host's write lock, or if `is_inline` is true.
 
         Raises DatabaseLocked after waiting `timeout` seconds for other holders, or TransactionNotProposed.
 
@@ -79,7 +79,7 @@ class InlineLog:
     `observers`, which the committing thread calls with the index, body and apply result of each entry.
     """
 
-    holds_write_lock = True
+    is_inline = True
     timeout = 0.0
     node_id = ""
 

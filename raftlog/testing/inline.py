@@ -84,7 +84,7 @@ class Inline:
 
     def __enter__(self) -> Inline:
         port_of(connections[self.alias])  # raises unless the database has a raftlog ENGINE
-        if not log_for(self.alias).holds_write_lock:  # the test has made its own database
+        if not log_for(self.alias).is_inline:  # the test has made its own database
             self._entered.enter_context(log_replaced(self.alias, InlineLog()))
         self._entered.enter_context(proposing_to(self, inline=self))
         self._entered.enter_context(self._commits)

@@ -15,10 +15,10 @@ from tests.backends.conftest import contents
 
 
 class Host:
-    """One node and its application: `holds_write_lock` False, as with a real node, which applies on its own
+    """One node and its application: `is_inline` False, as with a real node, which applies on its own
     connection."""
 
-    holds_write_lock = False
+    is_inline = False
     timeout = 10.0
 
     def __init__(self, cluster: Cluster, name: str, path, **options) -> None:

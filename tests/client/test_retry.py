@@ -32,7 +32,7 @@ ALIAS = "replicated"
 class ConflictingLog:
     """The next `left` commits end in a conflict. Later ones reach the real log."""
 
-    holds_write_lock = True
+    is_inline = True
     timeout = 0.0
 
     def __init__(self, log, left):
@@ -427,7 +427,7 @@ def test_a_request_that_always_conflicts_gets_500(database):
 class WriteLockLog:
     """Notes in `events` what happens: "write lock" or "exclusive lock" is taken, "commit", "end" of the lock."""
 
-    holds_write_lock = False
+    is_inline = False
     timeout = 0.0
 
     def __init__(self, log, apply_results=()):

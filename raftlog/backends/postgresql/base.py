@@ -152,12 +152,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         super()._close()  # type: ignore[misc]
 
     def open_apply_port(self) -> Any:
-        if not (self._is_direct or log_for(self.alias).holds_write_lock):
+        if not (self._is_direct or log_for(self.alias).is_inline):
             if self.pool or direct_parameters():
                 self.close()
             self._is_direct = True
         self.ensure_connection()
-        if self.connection.has_pooler and not self.local_transaction.log.holds_write_lock:
+        if self.connection.has_pooler and not self.local_transaction.log.is_inline:
             raise ApplyStopped(NEEDS_DIRECT)
         with self.wrap_database_errors:  # the node survives only Django's errors
             return super().open_apply_port()

@@ -455,7 +455,7 @@ class StatementInterceptor(Transaction):
         index = ConcurrentIndex(sql)
         if call.info.word == "REFRESH":  # PostgreSQL runs it in a transaction
             self._run_as_schema(call, sql)
-        elif self.log.holds_write_lock or self._names_temporary(call.info):  # a test database has no node
+        elif self.log.is_inline or self._names_temporary(call.info):  # a test database has no node
             self._run_as_schema(call, replayable(sql))
         elif not (self._drop_index if call.info.word == "DROP" else self._build_index)(call, index):
             self._run_as_schema(call, replayable(sql))

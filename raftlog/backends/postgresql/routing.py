@@ -107,7 +107,7 @@ class Router:
     def begin(self, modes: str) -> Begun:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         begin = f"BEGIN READ WRITE {modes}; {START}"
-        if self.log.holds_write_lock:  # a test database
+        if self.log.is_inline:  # a test database
             return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0)}; {begin}")[0][0])
         primary, index = _primaries.get(self.local.database), self._read_index()
         deadline, reason = clock.monotonic() + self.log.timeout, "the cluster has no primary"
@@ -163,7 +163,7 @@ class Router:
 
     def confirm(self, max_age: float = CONFIRMED_FOR) -> None:
         """Check that the open transaction is still on the primary, whose server may not know that it is deposed."""
-        if clock.monotonic() - self.confirmed_at >= max_age and not self.log.holds_write_lock:
+        if clock.monotonic() - self.confirmed_at >= max_age and not self.log.is_inline:
             self._confirm()
 
     def _watch(self) -> None:

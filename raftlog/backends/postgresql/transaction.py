@@ -220,7 +220,7 @@ class Transaction(BaseTransaction):
 
     def check_end(self, *, has_changes: bool = False) -> None:
         """Refuse a COMMIT or ROLLBACK in a command, and a write in its hooks."""
-        if (runs_command() and not self.log.holds_write_lock) or (has_changes and is_applying() and not runs_command()):
+        if (runs_command() and not self.log.is_inline) or (has_changes and is_applying() and not runs_command()):
             raise NotReplicable(
                 "a command cannot end its transaction, and its hooks cannot write; make all changes inside the "
                 "command, without COMMIT or ROLLBACK"
@@ -262,7 +262,7 @@ class Transaction(BaseTransaction):
         if not (capture.has_changes or self.command or (sequences and read_only == "off")):
             self._commit_unchanged(gid if can_prepare and self.ran_code else "")
             return
-        if isolation == "serializable" and not (can_prepare or self.log.holds_write_lock):
+        if isolation == "serializable" and not (can_prepare or self.log.is_inline):
             raise NotReplicable(_CANNOT_PREPARE)
         has_snapshot = not isolation.startswith("read ")
         if self.altered is None:
@@ -283,7 +283,7 @@ class Transaction(BaseTransaction):
 
     def _can_prepare(self) -> bool:
         session = self.session
-        if not self._begun.can_prepare or session.has_temporary or self.prevents_prepare or self.log.holds_write_lock:
+        if not self._begun.can_prepare or session.has_temporary or self.prevents_prepare or self.log.is_inline:
             return False
         # PREPARE fails if the session and the transaction hold the same advisory lock. SERIALIZABLE has to try.
         if self.has_advisory_lock and (self.may_pin or session.is_pinned):
@@ -318,7 +318,7 @@ class Transaction(BaseTransaction):
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         session, origin = self.session, write_set.origin
-        if self.log.holds_write_lock:  # a test database has no node, so it commits first and records the entry then
+        if self.log.is_inline:  # a test database has no node, so it commits first and records the entry then
             if session.status is not TransactionStatus.IDLE:
                 session.run("COMMIT")
             self.applier.has_rows = True
@@ -330,12 +330,12 @@ class Transaction(BaseTransaction):
                 session.connection.pgconn.send_query(waiting.encode())
                 session.connection.wait(generators.send(session.connection.pgconn))
         self._is_proposed = origin is not None
-        return self.log.commit(write_set, body, self.applier if self.log.holds_write_lock else None, None)
+        return self.log.commit(write_set, body, self.applier if self.log.is_inline else None, None)
 
     @contextmanager
     def _in_order(self) -> Iterator[None]:
         """In a test database, one connection at a time commits and records its entry."""
-        if not self.log.holds_write_lock:
+        if not self.log.is_inline:
             yield
             return
         self.local.run(f"SET LOCAL lock_timeout = 0; SELECT pg_advisory_lock({ADVISORY_KEY})")

@@ -17,7 +17,7 @@ def after_statement(transaction: Transaction, sql: str) -> None:
     origin = transaction.router.node_of(transaction.session)
 
     def send() -> None:
-        if not transaction.log.holds_write_lock:
+        if not transaction.log.is_inline:
             transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, origin))
 
     transaction.when_committed(send)

@@ -86,7 +86,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         transaction: Transaction | None = self.connection and self.connection.transaction
         is_unusable = self._makes_file or self.in_atomic_block or self.errors_occurred
         # A test database, whose log holds the write lock, is deleted after close().
-        if transaction is None or is_unusable or transaction.has_own_settings or transaction.log.holds_write_lock:
+        if transaction is None or is_unusable or transaction.has_own_settings or transaction.log.is_inline:
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:
@@ -98,7 +98,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         log = log_for(self.alias)
         path = "" if in_memory or str(self.settings_dict["NAME"]).startswith("file:") else self._path
         # Unlike the stock backend, only the node may create a missing file (rule: installed snapshots).
-        if path and (self._makes_file or log.holds_write_lock):
+        if path and (self._makes_file or log.is_inline):
             make_database(path)
         elif path and not is_complete(path):
             log.make_database(path)

@@ -212,7 +212,7 @@ class Transaction(BaseTransaction):
         work = effects.current()
         if work is None or not work.can_retry or self.in_autocommit or self._locked_at_once:
             return None
-        if self.cluster.is_exempt or self.log.holds_write_lock or self.cluster.has_schema_lock:
+        if self.cluster.is_exempt or self.log.is_inline or self.cluster.has_schema_lock:
             return None
         with self.lock:
             self.before_statement()
@@ -524,7 +524,7 @@ class Transaction(BaseTransaction):
         return size - os.path.getsize(self.file.path) if self.file.path else 0
 
     def _require_space(self, log: int, database: int) -> None:
-        if not self.log.holds_write_lock:
+        if not self.log.is_inline:
             self.write_lock.release()
             self.lock.outside(self.log.require_space, log, database)
 
@@ -535,7 +535,7 @@ class Transaction(BaseTransaction):
         with self.capture.sink.muting(), self.internal():
             unread, kept = self.altering.classify()
             self._roll_back_locally()
-            apply_result = self.altering.dry_run(write_set, unread, kept, applies_inline=self.log.holds_write_lock)
+            apply_result = self.altering.dry_run(write_set, unread, kept, applies_inline=self.log.is_inline)
         if apply_result.kind is not ApplyStatus.APPLIED:
             raise self._refused(apply_result)
 
@@ -550,7 +550,7 @@ class Transaction(BaseTransaction):
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         self._has_proposed = True
-        if not self.log.holds_write_lock:
+        if not self.log.is_inline:
             self.write_lock.release()
             held = self.cluster.held or self.row_locks.held
             return self.lock.outside(self.log.commit, write_set, body, self.applier, held)

@@ -162,7 +162,7 @@ def _vacuum(transaction: Transaction, alias: str) -> None:
     from raftlog.snapshots.sqlite import vacuum  # it imports models, which cannot be loaded before a backend
 
     settings, status = load_settings(), None
-    if not transaction.log.holds_write_lock:
+    if not transaction.log.is_inline:
         with suppress(RaftlogError, OSError):
             status = transaction.lock.outside(fetch_status, settings)
     if status is None:  # a test database, or no node is running

@@ -186,7 +186,7 @@ class Database(Running):
 class Host(Running):
     """An application, and a node that applies the log on a connection of its own. It is its own TransactionLog."""
 
-    holds_write_lock = False
+    is_inline = False
     timeout = 10.0
 
     def __init__(self, cluster: Cluster, number: int, tables: str, **options) -> None:

@@ -22,7 +22,7 @@ from tests.waiting import wait_until
 
 
 class NodeLike(InlineLog):
-    holds_write_lock = False
+    is_inline = False
 
 
 @pytest.fixture

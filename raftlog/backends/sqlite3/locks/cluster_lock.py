@@ -51,7 +51,7 @@ class TransactionWriteLock:
     @property
     def is_requested(self) -> bool:
         """Whether take() would do nothing, because the lock was already requested or is not needed."""
-        return self._was_asked or self.has_schema_lock or self.is_exempt or self._log.holds_write_lock
+        return self._was_asked or self.has_schema_lock or self.is_exempt or self._log.is_inline
 
     def before_write(self, *, attempt: int) -> None:
         """Called before the first write.

@@ -59,7 +59,7 @@ class Pausing:
     def watch(self) -> None:
         """Called when the transaction has taken the host's write lock."""
         transaction, self._limit = self._transaction, None
-        if transaction.log.holds_write_lock:
+        if transaction.log.is_inline:
             return
         interrupt = transaction.connection.interrupt
         self._limit = HoldLimit(transaction.lock, interrupt, self._is_exempt, self._give_way)
