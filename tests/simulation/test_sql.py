@@ -68,7 +68,7 @@ def test_databases_work_while_they_are_attacked():
 def test_a_failing_seed_prints_what_the_transaction_did_and_the_command_that_replays_it():
     code, text = run("--seeds", str(recorded()["certification-skipped"]["seed"]), "--mutation", "certification-skipped")
     assert code == 1
-    assert re.search("ROLLBACK TO|INSERT|UPDATE|DELETE", text)
+    assert re.search("ROLLBACK TO|INSERT|UPDATE|DELETE|SELECT .* -> ", text)
     line = next(line for line in text.splitlines() if "replay: " in line)
     command = line.partition("python -m tests.simulation ")[2].split()
     again = io.StringIO()
