@@ -75,6 +75,8 @@ class Router:
         self.log = log
         self.local = self.last = Session(connection)  # `last` ran the latest transaction
         self.setting_names: set[str] = set()  # words that may name settings that the project has made
+        # Once a custom setting has been made, even a RESET leaves it as "", whereas a new connection must find NULL.
+        self.has_custom_setting = False
         self.confirmed_at = 0.0  # when it last asked for a read index, by the monotonic clock
         self._parameters = parameters
         self._remote: Session | None = None
@@ -154,7 +156,7 @@ class Router:
             remote.connection.remove_notice_handler(self._forward_notice)
             remote.connection.watch = None
             del remote.connection.interceptor
-            sessions.release(remote)
+            sessions.release(remote, is_reusable=not self.has_custom_setting)
 
     def _look_up(self) -> Primary | None:
         if (primary := primary_of(self.local)) is not None:

@@ -199,11 +199,11 @@ def open_remote(connection_class: Any, parameters: dict[str, Any], address: str)
     return session
 
 
-def release(session: Session) -> None:
+def release(session: Session, *, is_reusable: bool) -> None:
     """Keep a session on the primary for another connection, or close it."""
     if session.process != os.getpid():
         return
-    if session.status is TransactionStatus.IDLE and not (session.has_temporary or session.is_pinned):
+    if is_reusable and session.status is TransactionStatus.IDLE and not (session.has_temporary or session.is_pinned):
         _idle.append(session)
         while len(_idle) > MAX_IDLE or (_idle and _idle[0].key[0] != session.key[0]):  # type: ignore[index]
             with suppress(IndexError):

@@ -346,6 +346,18 @@ def test_a_new_connection_does_not_wait_for_an_idle_session_on_a_silent_host(clu
     assert successor.run(COUNT) == [(2,)]
 
 
+@pytest.mark.parametrize(
+    "sql", ["SET app.tenant = 1", "SET LOCAL app.tenant = 1", "SELECT set_config('app.tenant', '1', true)"]
+)
+def test_a_new_connection_does_not_know_the_custom_setting_of_an_earlier_one(cluster, sql):
+    follower = cluster.hosts[1]
+    with transaction.atomic(follower.alias):
+        follower.run(sql)
+    follower.connection.close()
+    with transaction.atomic(follower.alias):
+        assert follower.run("SELECT current_setting('app.tenant', true)") == [(None,)]
+
+
 def test_a_connection_keeps_a_triggers_settings_if_the_primary_is_lost_after_the_commit(cluster, monkeypatch):
     follower = cluster.hosts[1]
     follower.run(TRIGGER)
