@@ -1,5 +1,6 @@
 """The cluster of real processes that tests use: ProcessCluster, with a shell on each host and a view of its rows."""
 
+import re
 import sqlite3
 import sys
 from contextlib import closing
@@ -9,16 +10,18 @@ from raftlog.testing.processes import NodeProcess, ProcessCluster
 from tests import fork_server
 
 TIMEOUT = 180  # seconds for anything, on a busy machine
+SLOW_WAIT = re.compile(r"^.*\(process \d+\) on \S+ waited [\d.]+ s for .*\n", re.MULTILINE)
 
 
 class Host(NodeProcess):
     def manage(self, *arguments, timeout=TIMEOUT):
+        """Return the command's output without its warnings of slow waits, which depend on the machine's load."""
         if self.command[0] != sys.executable:
-            return super().manage(*arguments, timeout=timeout)
+            return SLOW_WAIT.sub("", super().manage(*arguments, timeout=timeout))
         done = fork_server.run([*self.command, *arguments], self.environment, timeout=timeout)
         if done.returncode:
             raise RaftlogError(f"{' '.join(arguments)} on {self.node_id} ended with {done.returncode}:\n{done.stdout}")
-        return done.stdout
+        return SLOW_WAIT.sub("", done.stdout)
 
     def shell(self, code):
         """Run the code in `manage.py shell`, and return what it printed."""

@@ -194,7 +194,7 @@ def test_the_projects_own_application_is_served():
 
 
 @pytest.mark.processes
-def test_run_refuses_a_database_without_its_tables(tmp_path):
+def test_run_refuses_the_stock_engine(tmp_path):
     environment = os.environ | {
         "DJANGO_SETTINGS_MODULE": "tests.processes.stock_settings",
         "RAFTLOG_DATA_DIR": str(tmp_path),
@@ -204,8 +204,8 @@ def test_run_refuses_a_database_without_its_tables(tmp_path):
         cwd=ROOT, env=environment, capture_output=True, text=True, timeout=60, check=False,
     )  # fmt: skip
     assert done.returncode == 1
-    assert "migrations are not applied to DATABASES['default']" in done.stderr
-    assert "bank" in done.stderr
+    assert "raftlog.E024" in done.stderr
+    assert "Set its ENGINE to 'raftlog.backends.sqlite3'" in done.stderr
 
 
 # status

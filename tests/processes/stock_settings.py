@@ -1,4 +1,4 @@
-"""Settings for tests/management/test_raft.py: the demo's, with Django's own backend. Only commands are replicated."""
+"""The demo's settings with Django's own backend, whose writes bypass replication."""
 
 from demo_site.settings import *  # noqa: F403
 from demo_site.settings import DATABASES as _DATABASES

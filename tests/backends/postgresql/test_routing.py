@@ -54,11 +54,19 @@ def test_settings_follow_the_connection_in_both_directions_and_end_with_it(follo
         assert follower.run(show) == [("tenant, public", "ann", before[2])]
         follower.run("SET ROLE pg_read_all_data; SET LOCAL shop.tenant = 'bob'")
     assert follower.run(show) == [("tenant, public", "ann", "pg_read_all_data")]
-    [(pid,)] = follower.run("SELECT pg_backend_pid()")
     follower.connection.close()
     with transaction.atomic(follower.name):
-        assert follower.run("SELECT pg_backend_pid()") == [(pid,)]  # the process has kept the session
-        assert follower.run(show) == [(before[0], "", before[2])]
+        assert follower.run(show) == [before]
+
+
+def test_a_reused_session_has_lost_the_settings_of_the_earlier_connection(follower):
+    show = "SELECT pg_backend_pid(), current_setting('search_path'), current_user::text"
+    with transaction.atomic(follower.name):
+        before = follower.run(show)
+        follower.run("SET search_path = tenant, public; SET ROLE pg_read_all_data")
+    follower.connection.close()
+    with transaction.atomic(follower.name):
+        assert follower.run(show) == before
 
 
 def test_an_advisory_lock_excludes_other_hosts_and_its_holder_learns_of_a_change_of_primary(cluster, follower):
