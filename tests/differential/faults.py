@@ -70,12 +70,13 @@ def _comment_hides_the_verb() -> list[Patch]:
 
 
 @fault(
-    "hosts-compute-values", "what a schema statement computes, each host computes by itself", sqlite3=4, postgresql=49
+    "hosts-compute-values", "what a schema statement computes, each host computes by itself", sqlite3=4, postgresql=10
 )
 def _hosts_compute_values() -> list[Patch]:
     return [
         (sqlite_altering.Altering, "dry_run", lambda self, write_set, unread, kept, *, applies_inline: APPLIED),
         (postgresql_altering.Altering, "_computes", lambda self, words: False),
+        (postgresql_altering.TableRows, "is_small", lambda self, table: False),  # whose rows the entry would carry
     ]
 
 
