@@ -19,6 +19,7 @@ STAGES = (
     "deployment",
     "endurance",
     "planted-bugs",
+    "release",
     "scenarios",
     "suites",
     "torture",

@@ -27,6 +27,7 @@ from tests.waiting import wait_until
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/.]+))? -->\n```\w+\n(.*?)```", re.DOTALL)
 NODES = "abc"
+DATABASE_PREFIX = f"raftlog_test_{os.getpid()}_mysite_"
 # Sections of docs/tutorial.md that belong to one setup path only.
 SETUP_PATHS = {
     "new": ["Start the cluster with an empty database"],
@@ -38,20 +39,34 @@ class Tutorial:
     """Follows the page in `directory`, along one setup path. Use as a context manager; leaving it ends the nodes."""
 
     def __init__(
-        self, directory: Path, page: str = "docs/tutorial.md", setup: str = "new", installed: Path | None = None
+        self,
+        directory: Path,
+        page: str = "docs/tutorial.md",
+        setup: str = "new",
+        installed: Path | None = None,
+        *,
+        python: Path | None = None,
+        postgresql: dict[str, str] | None = None,
     ) -> None:
-        """`installed`: a directory with packages that the page installs."""
-        self.directory = directory
+        """Read the page.
+
+        Args:
+            installed: A directory with packages that the page installs.
+            python: An interpreter that has raftlog installed. The default is this one, with the working tree.
+            postgresql: libpq's environment variables, to follow the sections on PostgreSQL.
+        """
+        self.directory, self.python = directory, str(python or sys.executable)
         self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
         self.nodes: dict[str, subprocess.Popen] = {}  # node id -> its newest process
         self.commands: dict[str, str] = {}  # node id -> the page's line that starts it
         self.printed: list[str] = []  # the output of each block of commands
         self._looked: str | None = None  # commands that may be run again until they print what the page says
-        self.environment = {
-            "PATH": f"{directory}/bin:/usr/bin:/bin",
-            "PYTHONPATH": os.pathsep.join(map(str, filter(None, (installed, ROOT, STARTUP)))),
-        }
-        text = (ROOT / page).read_text()
+        self.environment = {"PATH": f"{directory}/bin:/usr/bin:/bin", **(postgresql or {})}
+        if python is None:
+            self.environment["PYTHONPATH"] = os.pathsep.join(map(str, filter(None, (installed, ROOT, STARTUP))))
+        text = (ROOT / page).read_text().replace("mysite_", DATABASE_PREFIX)
+        if postgresql is None:
+            text = re.sub(r"^### [^\n]*PostgreSQL.*?(?=^## )", "", text, flags=re.DOTALL | re.MULTILINE)
         for number, port in zip(("8001", "8002", "8003"), self.ports.values(), strict=True):
             assert number in text
             text = text.replace(number, str(port))
@@ -61,12 +76,12 @@ class Tutorial:
         self._make_commands()
 
     def _make_commands(self) -> None:
-        """`python` and `django-admin` of the page are this interpreter and its Django."""
+        """`python` and `django-admin` of the page are the chosen interpreter and its Django."""
         (self.directory / "bin").mkdir()
         commands = {
-            "python": sys.executable,
-            "django-admin": f"{sys.executable} -m django",
-            "wagtail": f"{sys.executable} -m wagtail.bin.wagtail",
+            "python": self.python,
+            "django-admin": f"{self.python} -m django",
+            "wagtail": f"{self.python} -m wagtail.bin.wagtail",
             "pip": "true",  # the test has installed it
         }
         for name, command in commands.items():
@@ -164,7 +179,7 @@ class Tutorial:
         variable, python, *arguments = shlex.split(self.commands[node_id])
         name, _, value = variable.partition("=")
         assert python == "python"
-        launch = ending_with_caller(sys.executable, *arguments)
+        launch = ending_with_caller(self.python, *arguments)
         with (self.directory / f"{node_id}.log").open("ab") as output:
             self.nodes[node_id] = subprocess.Popen(
                 launch, cwd=self.project, env=self.environment | {name: value}, stdout=output, stderr=output
@@ -178,12 +193,12 @@ class Tutorial:
         self.nodes[node_id].wait()
 
     def manage(self, node_id: str, *arguments: str) -> str:
-        return self._check([sys.executable, "manage.py", *arguments], self.project, {"NODE": node_id})
+        return self._check([self.python, "manage.py", *arguments], self.project, {"NODE": node_id})
 
     def popen(self, node_id: str, *arguments: str) -> subprocess.Popen[str]:
         """A command that continues while the test does something else."""
         return subprocess.Popen(
-            [sys.executable, "manage.py", *arguments],
+            [self.python, "manage.py", *arguments],
             cwd=self.project,
             env=self.environment | {"NODE": node_id},
             stdout=subprocess.PIPE,
@@ -192,7 +207,7 @@ class Tutorial:
         )
 
     def status(self, node_id: str) -> dict:
-        done = self._execute([sys.executable, "manage.py", "raft", "status", "--json"], self.project, {"NODE": node_id})
+        done = self._execute([self.python, "manage.py", "raft", "status", "--json"], self.project, {"NODE": node_id})
         return json.loads(done.stdout) if done.stdout.startswith("{") else {"leader_id": None, "members": []}
 
     def _has_leader(self) -> bool:

@@ -1,0 +1,151 @@
+"""The files that `.ci/long release` has built into dist/, which a user gets from the package index."""
+
+import os
+import re
+import subprocess
+import sys
+import tarfile
+import urllib.request
+import zipfile
+from email import message_from_bytes
+
+import pytest
+
+import raftlog
+from tests import services
+from tests.processes.tutorial import DATABASE_PREFIX, NODES, ROOT, Tutorial
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.long("release")
+
+NAME = f"raftlog-{raftlog.__version__}"
+SETTINGS = """
+INSTALLED_APPS += ["raftlog", "raftlog.contrib.sequences"]
+MIDDLEWARE = ["raftlog.middleware.ServiceUnavailableMiddleware", *MIDDLEWARE]
+DATABASES = {"default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}
+"""
+USE = """
+from django.contrib.auth.models import User
+from django.db import transaction
+from django.test import Client
+from raftlog.contrib.sequences import next_number
+with transaction.atomic():
+    print("number", next_number("invoice"))
+User.objects.create_superuser("admin", "admin@example.com", "admin")
+client = Client(SERVER_NAME="localhost")
+client.login(username="admin", password="admin")
+page = client.get("/admin/raftlog/cluster/")
+print("page", page.status_code, b"rl-health" in page.content)
+"""
+PRODUCTS = """
+import raftlog
+from catalog.models import Product
+from django.db import connection
+print("site-packages" in raftlog.__file__, connection.vendor, *Product.objects.order_by("pk"), sep=", ")
+"""
+
+
+def run(*command, cwd):
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "DJANGO"))}
+    done = subprocess.run(
+        list(map(str, command)), cwd=cwd, env=environment, capture_output=True, text=True, timeout=300, check=False
+    )
+    assert done.returncode == 0, f"{command}:\n{done.stdout[-3000:]}\n{done.stderr[-3000:]}"
+    return done.stdout
+
+
+def built(name):
+    path = ROOT / "dist" / name
+    if not path.exists():
+        services.missing(f"there is no dist/{name}: run .ci/long release")
+    return path
+
+
+def package_files():
+    return set(run("git", "ls-tree", "-r", "--name-only", "HEAD", "raftlog", cwd=ROOT).splitlines())
+
+
+def install(requirement, directory):
+    """Return the interpreter of a new environment that has only this requirement."""
+    run(sys.executable, "-m", "venv", "--without-pip", directory, cwd=directory)
+    python = directory / "bin/python"
+    run(sys.executable, "-m", "pip", "--python", python, "install", "-q", requirement, cwd=directory)
+    return python
+
+
+@pytest.fixture(scope="module")
+def wheel():
+    return built(f"{NAME}-py3-none-any.whl")
+
+
+@pytest.fixture(scope="module")
+def python(wheel, tmp_path_factory):
+    return install(wheel, tmp_path_factory.mktemp("venv"))
+
+
+@pytest.fixture(scope="module")
+def python_with_psycopg(wheel, tmp_path_factory):
+    return install(f"{wheel}[postgres]", tmp_path_factory.mktemp("venv"))
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def engine(request):
+    """The vendor, and the arguments of Tutorial for it."""
+    if request.param == "sqlite":
+        yield request.param, {"python": request.getfixturevalue("python")}
+        return
+    server = services.postgresql("public")
+    variables = {f"PG{key}": str(server[key]) for key in ("HOST", "PORT", "USER")}
+    yield request.param, {"python": request.getfixturevalue("python_with_psycopg"), "postgresql": variables}
+    for node_id in NODES:
+        subprocess.run(["dropdb", "--force", DATABASE_PREFIX + node_id], env=os.environ | variables, check=True)
+
+
+def test_the_wheel_has_every_file_of_the_package_and_no_other(wheel):
+    names = {name for name in zipfile.ZipFile(wheel).namelist() if not name.startswith(f"{NAME}.dist-info/")}
+    assert names == package_files()
+
+
+def test_the_source_distribution_has_the_package_and_its_documents():
+    with tarfile.open(built(f"{NAME}.tar.gz")) as archive:
+        names = {member.name.removeprefix(f"{NAME}/") for member in archive if member.isfile()}
+    documents = {"CHANGELOG.md", "LICENSE", "MANIFEST.in", "README.md", "SECURITY.md", "pyproject.toml"}
+    generated = {"PKG-INFO", "setup.cfg", *(name for name in names if name.startswith("raftlog.egg-info/"))}
+    assert names - generated == package_files() | documents
+
+
+def test_the_metadata_has_the_license_and_the_version_of_the_changelog(wheel):
+    archive = zipfile.ZipFile(wheel)
+    metadata = message_from_bytes(archive.read(f"{NAME}.dist-info/METADATA"))
+    newest = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
+    assert metadata["Version"] == newest
+    assert metadata["License-Expression"] == "BSD-3-Clause"
+    assert archive.read(f"{NAME}.dist-info/licenses/LICENSE") == (ROOT / "LICENSE").read_bytes()
+
+
+def test_a_new_project_works_without_a_node(python, tmp_path):
+    run(python, "-m", "django", "startproject", "mysite", ".", cwd=tmp_path)
+    with (tmp_path / "mysite/settings.py").open("a") as settings:
+        settings.write(SETTINGS)
+    manage = [python, "manage.py"]
+    run(*manage, "migrate", "--verbosity=0", cwd=tmp_path)
+    run(*manage, "check", "--fail-level=ERROR", cwd=tmp_path)
+    printed = run(*manage, "shell", "-v", "0", "-c", USE, cwd=tmp_path)
+    assert "number 1" in printed
+    assert "page 200 True" in printed
+    assert "raft run" in run(*manage, "raft", "run", "--help", cwd=tmp_path)
+
+
+@pytest.mark.parametrize(("setup", "products"), [("new", "Ale"), ("data", "Old ale, Ale")])
+def test_the_tutorial_ends_with_a_site_that_survives_its_leader(tmp_path, engine, setup, products):
+    vendor, options = engine
+    with Tutorial(tmp_path, setup=setup, **options) as tutorial:
+        tutorial.follow()
+        tutorial.kill(leader := tutorial.leader())
+        for node_id in NODES.replace(leader, ""):
+            assert tutorial.manage(node_id, "shell", "-v", "0", "-c", PRODUCTS) == f"True, {vendor}, {products}\n"
+            with urllib.request.urlopen(f"{tutorial.address(node_id)}/admin/login/", timeout=30) as page:
+                assert b"Django administration" in page.read()
+        tutorial.start(leader)
+        wait_until(lambda: tutorial.output(leader).count("listening on") == 2, "the old leader runs again")
+        assert tutorial.manage(leader, "shell", "-v", "0", "-c", PRODUCTS).endswith(f"{products}\n")
