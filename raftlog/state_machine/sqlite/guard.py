@@ -54,7 +54,8 @@ class SqliteGuard:
         raw.execute("PRAGMA journal_mode = WAL").fetchall()
         # After a power failure, the node reapplies any lost entries from its own log.
         raw.execute("PRAGMA synchronous = NORMAL")
-        raw.execute("PRAGMA temp_store = MEMORY")
+        # In memory, the journal of a statement that changes a large table would be as large as the table.
+        raw.execute("PRAGMA temp_store = FILE")
         if not self._watches:
             return
         raw.create_function(FLAG_FUNCTION, 0, self._raise_flag)
