@@ -26,9 +26,11 @@ from raftlog.state_machine.metadata.sessions import this_program
 
 logger = logging.getLogger("raftlog.waits")
 
-SLOW: Final = 0.1  # seconds, from which a wait is listed and explained
+SLOW: Final = 0.1  # seconds, from which a wait is listed
+URGENT: Final = 0.4  # seconds, from which it is reported at once, so that its log line can give the reason
 LOGGED: Final = 1.0  # seconds, from which it is logged
-REPORT_INTERVAL: Final = 0.25  # seconds
+REPORT_INTERVAL: Final = 0.25  # seconds between reports while a wait is urgent
+ROUTINE_INTERVAL: Final = 2.0  # otherwise; more frequent reports cost a busy site a tenth of its speed
 MAX_UNREPORTED: Final = 65_536  # waits that a process keeps while its node does not answer
 
 Item = TypeVar("Item")
@@ -194,10 +196,14 @@ class Reporter:
                 threading.Thread(target=self._run, name="raftlog-wait-reporter", daemon=True).start()
 
     def _run(self) -> None:
-        running = self._running
+        running, due, was_urgent = self._running, clock.monotonic() + ROUTINE_INTERVAL, False
         while self._has_news() and running is self._running:  # a greenlet continues in a forked child
             clock.sleep(REPORT_INTERVAL)
-            self.report()
+            is_urgent = any(each.seconds >= URGENT for each in self._waits())
+            if is_urgent or was_urgent or clock.monotonic() >= due:
+                self.report()
+                due = clock.monotonic() + ROUTINE_INTERVAL
+            was_urgent = is_urgent
         running.release()
         if self._has_news():
             self.start()
@@ -205,12 +211,15 @@ class Reporter:
     def _has_news(self) -> bool:
         return bool(self.current or self._durations or self.conflicts or self.retries)
 
+    def _waits(self) -> list[Wait]:
+        return [each for ref in self.current.valuerefs() if (each := ref())]
+
     def report(self) -> None:
         """Send what has happened since the last report, and note the causes that the node has found."""
         durations: dict[WaitEvent, list[float]] = {}
         for event, seconds in _drain(self._durations):
             durations.setdefault(event, []).append(seconds)
-        slow = [each.as_activity() for ref in self.current.valuerefs() if (each := ref()) and each.seconds >= SLOW]
+        slow = [each.as_activity() for each in self._waits() if each.seconds >= URGENT]
         conflicts, retries = Counter(_drain(self.conflicts)), Counter(_drain(self.retries))
         if slow or durations or conflicts or retries:
             report = ProcessReport(this_program(), [*slow, *_drain(self._ended)], durations, {**conflicts}, {**retries})
