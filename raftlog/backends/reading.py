@@ -38,13 +38,16 @@ class BaseSnapshot(ABC):
         except (KeyError, UnsupportedTable):
             return None
 
-    def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
+    def images(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Any]:
         table_schema = self.table_schema(table)
         if table_schema is None:
             return []
         bounds = [(operator, key) for operator, key in ((">", after), ("<=", upto)) if key is not None]
-        images = self._images(table_schema, bounds, limit, list(self._computed_for(table).values()))
-        return [Row([image[position] for position in table_schema.key], list(image)) for image in images]
+        return list(self._images(table_schema, bounds, limit, list(self._computed_for(table).values())))
+
+    def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
+        table_schema = self.table_schema(table)
+        return [Row(list(table_schema.key_of(image)), list(image)) for image in self.images(table, after, upto, limit)]
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None:
         table_schema = self.table_schema(table)

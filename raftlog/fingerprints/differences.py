@@ -70,6 +70,9 @@ class Snapshot(Protocol):
     def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
         """Return the first `limit` rows with keys in the range (after, upto], in key order."""
 
+    def images(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Sequence[Any]]:
+        """Like rows(), but without the keys, which would double the time of a scan."""
+
     def image(self, table: str, key: list[Any]) -> list[Any] | None: ...
 
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
@@ -157,15 +160,16 @@ def sum_rows(
     limit = min(FIRST_CHUNK, CHUNK)
     while True:
         with open_snapshot() as snapshot:
-            rows = snapshot.rows(table, after, upto, limit)
-        total += sum(row_number(row.image) for row in rows)
-        count += len(rows)
-        on_chunk(len(rows))
-        if len(rows) < limit:
+            images, table_schema = snapshot.images(table, after, upto, limit), snapshot.table_schema(table)
+        total += sum(map(row_number, images))
+        count += len(images)
+        on_chunk(len(images))
+        if len(images) < limit or table_schema is None:
             return count, as_sum(total)
-        sample = rows[:: len(rows) // FIRST_CHUNK or 1]
-        size = sum(len(value) for row in sample for value in row.image if isinstance(value, str | bytes))
-        after, limit = rows[-1].key, max(1, min(CHUNK, CHUNK_BYTES * len(sample) // (size or 1)))
+        sample = images[:: len(images) // FIRST_CHUNK or 1]
+        size = sum(len(value) for image in sample for value in image if isinstance(value, str | bytes))
+        after = list(table_schema.key_of(images[-1]))
+        limit = max(1, min(CHUNK, CHUNK_BYTES * len(sample) // (size or 1)))
 
 
 def remainder_of(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> Remainder:

@@ -24,11 +24,14 @@ class FakeSnapshot:
         return ["id", "v"]
 
     def table_schema(self, table):
-        return SimpleNamespace(columns=["id", "v"], key=[0])
+        return SimpleNamespace(columns=["id", "v"], key=[0], key_of=lambda image: image[:1])
 
     def rows(self, table, after, upto, limit):
         keys = [k for k in sorted(self._rows) if (not after or k > after[0]) and (not upto or k <= upto[0])]
         return [Row([k], [k, self._rows[k]]) for k in keys[:limit]]
+
+    def images(self, *arguments):
+        return [row.image for row in self.rows(*arguments)]
 
     def image(self, table, key):
         return [key[0], self._rows[key[0]]] if key[0] in self._rows else None
@@ -269,7 +272,7 @@ def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
     snapshot = Mock(
         stale_indexes=lambda pause: {},
         computing_tables=list,
-        **{"tables.return_value": ["t"], "rows.return_value": [], "answers.return_value": []},
+        **{"tables.return_value": ["t"], "images.return_value": [], "answers.return_value": []},
     )
     snapshot.kept.return_value = {}
     digest = Digest(PinnedReader(FakeReader(snapshot)), ["t", "typo"], "")
