@@ -86,8 +86,11 @@ class Holders:
         self._open: list[_Hold] = []
         # (node, term, when it sent a report) -> the last write in the leader's log when that first arrived
         self._last_writes: dict[tuple[str, int, float], tuple[int, bytes]] = {}
-        # Node -> when it sent the newest report that has arrived, and the newest whose answer has arrived.
-        self._reported_at: dict[str, float] = {}
+        # (node, time) -> the claims' keys in each report that it sent then. Virtual time stands still within a step.
+        self._sent: dict[tuple[str, float], list[list[bytes]]] = {}
+        # Node -> when it sent the newest report that has arrived, and that report's position among those of its time.
+        self._reported_at: dict[str, tuple[float, int]] = {}
+        # Node -> when it sent the newest report whose answer has arrived.
         self._answered_at: dict[str, float] = {}
 
     # Between nodes
@@ -96,6 +99,12 @@ class Holders:
     def watching(self) -> Iterator[None]:
         """See the requests and their responses, also those of a leader to itself."""
         receive_request, receive_response = Coordinator.receive_request, Coordinator.receive_response
+        take_requests = Coordinator.take_requests
+
+        def requests_sent(coordinator: Coordinator, peer: str, now: float) -> list[CoordinatorRequest]:
+            for request in (requests := take_requests(coordinator, peer, now)):
+                self._sent.setdefault((request.sender, now), []).append([each.key for each in request.claims])
+            return requests
 
         def request_seen(coordinator: Coordinator, request: CoordinatorRequest, now: float) -> None:
             self._report_arrived(coordinator._raft, request)
@@ -106,6 +115,7 @@ class Holders:
             return receive_response(coordinator, response, now)
 
         with (
+            patched(Coordinator, "take_requests", requests_sent),
             patched(Coordinator, "receive_request", request_seen),
             patched(Coordinator, "receive_response", response_seen),
         ):
@@ -115,7 +125,8 @@ class Holders:
         self._look()
         if report.claims:
             self._last_writes.setdefault((report.sender, report.term, report.sent_at), self._last_write(raft))
-        self._note_order(self._reported_at, report.sender, report.sent_at)
+        position = self._sent[report.sender, report.sent_at].index([each.key for each in report.claims])
+        self._note_order(self._reported_at, report.sender, (report.sent_at, position))
 
     def _answer_arrived(self, holder: CoordinatorResponse) -> None:
         self._look()
@@ -125,11 +136,11 @@ class Holders:
                 hold.confirmed_at = holder.sent_at
                 hold.last_write = self._last_writes.get((holder.recipient, holder.term, holder.sent_at), (0, b""))
 
-    def _note_order(self, newest: dict[str, float], node_id: str, sent_at: float) -> None:
-        if sent_at < newest.get(node_id, -inf):
+    def _note_order(self, newest: dict[str, Any], node_id: str, sent_at: Any) -> None:
+        if sent_at < newest.get(node_id, sent_at):
             for hold in self._open:
                 hold.is_disturbed |= hold.node.node_id == node_id
-        newest[node_id] = max(sent_at, newest.get(node_id, -inf))
+        newest[node_id] = max(sent_at, newest.get(node_id, sent_at))
 
     def _last_write(self, raft: Raft) -> tuple[int, bytes]:
         for index in range(raft.log.last_index, 0, -1):
