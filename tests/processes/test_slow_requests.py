@@ -132,7 +132,7 @@ def test_conflicts_and_retries_are_counted_by_table(cluster):
 
 
 CONFLICT = """
-import threading, time, raftlog
+import threading, raftlog
 from django.db import transaction
 from tests.processes.shelf.models import Book
 others = [threading.Thread(target=lambda: Book.objects.update(hits=-1))]
@@ -148,7 +148,7 @@ def increment():
     book.save()
 
 increment()
-time.sleep(1)
+raftlog.client.waits.reporter.report()
 """
 
 
