@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from raftlog.fingerprints.differences import COMPUTED, Row
+from raftlog.fingerprints.differences import COMPUTED
 from raftlog.state_machine.transactions.table_schema import UnsupportedTable
 from raftlog.state_machine.transactions.versions import BaseVersions, TableVersions
 
@@ -45,9 +45,8 @@ class BaseSnapshot(ABC):
         bounds = [(operator, key) for operator, key in ((">", after), ("<=", upto)) if key is not None]
         return list(self._images(table_schema, bounds, limit, list(self._computed_for(table).values())))
 
-    def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
-        table_schema = self.table_schema(table)
-        return [Row(list(table_schema.key_of(image)), list(image)) for image in self.images(table, after, upto, limit)]
+    def key_of(self, table: str, image: Sequence[Any]) -> list[Any]:
+        return list(self.table_schema(table).key_of(image))
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None:
         table_schema = self.table_schema(table)

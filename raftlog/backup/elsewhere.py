@@ -93,13 +93,11 @@ def _count_missing(member: Member, reader: TableReader, table: str) -> int:
     count, after = 0, None
     while True:
         with reader.snapshot() as snapshot:
-            rows = snapshot.rows(table, after, None, CHUNK)
-        if rows:
-            there = _hashes(member, table, after, rows[-1].key)
-            count += sum(row_hash(row.image) not in there for row in rows)
-        if len(rows) < CHUNK:
-            return count
-        after = rows[-1].key
+            if not (images := snapshot.images(table, after, None, CHUNK)):
+                return count
+            upto = snapshot.key_of(table, images[-1])
+        there, after = _hashes(member, table, after, upto), upto
+        count += sum(row_hash(image) not in there for image in images)
 
 
 def _hashes(member: Member, table: str, after: list[Any] | None, upto: list[Any]) -> set[bytes]:

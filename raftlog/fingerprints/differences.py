@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -40,13 +40,6 @@ SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
 COMPUTED: Final = " (computed)"  # table name suffix that selects its rows along with the values each host computes
 
 
-class Row(NamedTuple):
-    """`image`: the stored columns in declared order."""
-
-    key: list[Any]
-    image: list[Any]
-
-
 class Snapshot(Protocol):
     """A consistent view of the database."""
 
@@ -67,11 +60,10 @@ class Snapshot(Protocol):
 
     def table_schema(self, table: str) -> TableSchema | None: ...
 
-    def rows(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Row]:
-        """Return the first `limit` rows with keys in the range (after, upto], in key order."""
-
     def images(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Sequence[Any]]:
-        """Like rows(), but without the keys, which would double the time of a scan."""
+        """Return the stored columns of the first `limit` rows with keys in the range (after, upto], in key order."""
+
+    def key_of(self, table: str, image: Sequence[Any]) -> list[Any]: ...
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None: ...
 
@@ -160,15 +152,15 @@ def sum_rows(
     limit = min(FIRST_CHUNK, CHUNK)
     while True:
         with open_snapshot() as snapshot:
-            images, table_schema = snapshot.images(table, after, upto, limit), snapshot.table_schema(table)
+            if images := snapshot.images(table, after, upto, limit):
+                after = snapshot.key_of(table, images[-1])
         total += sum(map(row_number, images))
         count += len(images)
         on_chunk(len(images))
-        if len(images) < limit or table_schema is None:
+        if len(images) < limit:
             return count, as_sum(total)
         sample = images[:: len(images) // FIRST_CHUNK or 1]
         size = sum(len(value) for image in sample for value in image if isinstance(value, str | bytes))
-        after = list(table_schema.key_of(images[-1]))
         limit = max(1, min(CHUNK, CHUNK_BYTES * len(sample) // (size or 1)))
 
 
@@ -213,15 +205,15 @@ def remainders(
 def answer_chunk(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
     """Return the checksum of the next chunk after a key, and the chunk's last key (None at the end of the table)."""
     with reader.snapshot() as snapshot:
-        rows = snapshot.rows(arguments["table"], arguments["after"], None, CHUNK)
-    return {"last": rows[-1].key if len(rows) == CHUNK else None, "sum": sum_of(row.image for row in rows)}
+        images = snapshot.images(table := arguments["table"], arguments["after"], None, CHUNK)
+        return {"last": snapshot.key_of(table, images[-1]) if len(images) == CHUNK else None, "sum": sum_of(images)}
 
 
 def answer_hashes(reader: TableReader, arguments: dict[str, Any]) -> list[tuple[list[Any], bytes]]:
     """Key and hash of each row between two keys."""
     with reader.snapshot() as snapshot:
-        rows = snapshot.rows(arguments["table"], arguments["after"], arguments["upto"], 2 * CHUNK)
-    return [(row.key, row_hash(row.image)) for row in rows]
+        images = snapshot.images(table := arguments["table"], arguments["after"], arguments["upto"], 2 * CHUNK)
+        return [(snapshot.key_of(table, image), row_hash(image)) for image in images]
 
 
 def answer_sum(reader: TableReader, arguments: dict[str, Any]) -> bytes:

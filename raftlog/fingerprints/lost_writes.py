@@ -57,11 +57,9 @@ def _rows_only_here(reader: TableReader, ask: Ask, table: str) -> Iterator[dict[
     after = None
     while True:
         with reader.snapshot() as snapshot:
-            rows = snapshot.rows(table, after, None, CHUNK)
-            if not rows:
+            if not (images := snapshot.images(table, after, None, CHUNK)):
                 return
-            columns = snapshot.columns(table)
-        limits = {"table": table, "after": after, "upto": rows[-1].key}
-        theirs = {hashed for _, hashed in ask("fingerprint_hashes", limits)}
-        yield from (dict(zip(columns, row.image, strict=True)) for row in rows if row_hash(row.image) not in theirs)
-        after = rows[-1].key
+            columns, upto = snapshot.columns(table), snapshot.key_of(table, images[-1])
+        theirs = {hashed for _, hashed in ask("fingerprint_hashes", {"table": table, "after": after, "upto": upto})}
+        yield from (dict(zip(columns, image, strict=True)) for image in images if row_hash(image) not in theirs)
+        after = upto

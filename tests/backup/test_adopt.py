@@ -178,5 +178,5 @@ def test_a_database_that_had_our_engine_without_a_node_begins_without_row_versio
             Item.objects.update(stock=stock)
         adopt(settings)
         with closing(connection.table_reader()) as reader, reader.snapshot() as snapshot:
-            key = snapshot.rows("warehouse_item", None, None, 1)[0].key
+            key = snapshot.key_of("warehouse_item", snapshot.images("warehouse_item", None, None, 1)[0])
             assert snapshot.last_written("warehouse_item", key) == 0

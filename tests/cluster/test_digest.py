@@ -9,7 +9,7 @@ import pytest
 from raftlog.cluster.digest import DIFFERENT, IDENTICAL, INCOMPLETE, ClusterDigest, difference_lines, report, sentence
 from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.exceptions import NodeUnavailable
-from raftlog.fingerprints.differences import ANSWERS, MAX_ROWS, Row, sum_rows
+from raftlog.fingerprints.differences import ANSWERS, MAX_ROWS, sum_rows
 from raftlog.fingerprints.digest import FAILED, Digest, PinnedReader
 
 
@@ -24,14 +24,14 @@ class FakeSnapshot:
         return ["id", "v"]
 
     def table_schema(self, table):
-        return SimpleNamespace(columns=["id", "v"], key=[0], key_of=lambda image: image[:1])
+        return SimpleNamespace(columns=["id", "v"], key=[0])
 
-    def rows(self, table, after, upto, limit):
+    def images(self, table, after, upto, limit):
         keys = [k for k in sorted(self._rows) if (not after or k > after[0]) and (not upto or k <= upto[0])]
-        return [Row([k], [k, self._rows[k]]) for k in keys[:limit]]
+        return [[k, self._rows[k]] for k in keys[:limit]]
 
-    def images(self, *arguments):
-        return [row.image for row in self.rows(*arguments)]
+    def key_of(self, table, image):
+        return image[:1]
 
     def image(self, table, key):
         return [key[0], self._rows[key[0]]] if key[0] in self._rows else None

@@ -74,7 +74,7 @@ def test_a_schema_with_the_projects_functions_is_copied_checked_and_read(replica
     assert problems(replicated) == []
     assert count_rows(ALIAS, [("main", "word")]) == 2
     with closing(replicated.connection.table_reader()) as reader, reader.snapshot() as snapshot:
-        assert [row.key for row in snapshot.rows("word", None, None, 5)] == [["b"], ["a"]]
+        assert [snapshot.key_of("word", image) for image in snapshot.images("word", None, None, 5)] == [["b"], ["a"]]
     assert replicated.run("PRAGMA user_version") == [(0,)]
     assert [*tmp_path.glob("*staged*"), *tmp_path.glob("*scratch*")] == []
 

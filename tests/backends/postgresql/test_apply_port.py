@@ -87,12 +87,12 @@ def test_a_reader_sees_one_snapshot_and_what_differs_from_the_sums(host):
         assert not any(found.is_edit for *_, found in remainders(reader, lambda: None))
         with reader.snapshot() as snapshot:
             assert snapshot.columns("pair") == ["x", "y", "v"]
-            rows = snapshot.rows("pair", ["1", "a"], ["2", "a"], 5)
-            assert [row.key for row in rows] == [["1", "b"], ["2", "a"]]
-            assert [row.key for row in snapshot.rows("pair", None, None, 1)] == [["1", "a"]]
+            images = snapshot.images("pair", ["1", "a"], ["2", "a"], 5)
+            assert [snapshot.key_of("pair", image) for image in images] == [["1", "b"], ["2", "a"]]
+            assert [snapshot.key_of("pair", image) for image in snapshot.images("pair", None, None, 1)] == [["1", "a"]]
             assert snapshot.image("pair", ["1", "b"]) == ["1", "b", "2"]
             assert snapshot.image("pair", ["7", "b"]) is None
-            assert len(snapshot.rows("plain", None, None, 1)) == 3
+            assert len(snapshot.images("plain", None, None, 1)) == 3
             assert snapshot.last_written("pair", ["1", "b"]) == host.replica.applier.applied_index - 1
         with connect(host.connection.settings_dict) as raw:
             raw.execute("SET session_replication_role = replica; UPDATE pair SET v = 9 WHERE x = 2")
