@@ -219,7 +219,7 @@ def this_program() -> str:
     """For example "manage.py runserver (process 4711) on web-1". Options are omitted, as they may hold secrets."""
     path = Path(sys.argv[0] if sys.argv else "")
     words = [path.parent.name if path.name == "__main__.py" else path.name or "python"]
-    words += [word for word in sys.argv[1:2] if not word.startswith("-")]
+    words += [word for word in sys.argv[1 : 3 if "raft" in sys.argv[1:2] else 2] if not word.startswith("-")]
     return f"{' '.join(words)[:100]} (process {os.getpid()}) on {socket.gethostname()[:60]}"
 
 
