@@ -107,13 +107,25 @@ class Site:
         name = {"PGAPPNAME": MEASURED if host == "a" else "other"}
         return Client(node.environment | self._database(node.node_id, timeout=timeout) | name)
 
+    def size(self) -> int:
+        """Return the bytes of the database of host a."""
+        if self._server:
+            return int(self._server.execute("SELECT pg_database_size(%s)", [self._prefix + "a"]).fetchone()[0])
+        return self.cluster["a"].database.stat().st_size
+
     def replicate(self) -> None:
+        self.adopt()
+        self.add_hosts()
+
+    def adopt(self) -> None:
         self.is_replicated = True
         for node in self.cluster:
             node.environment |= self._database(node.node_id)
         self.cluster["a"].manage("raft", "init", "--adopt", "--noinput", timeout=TIMEOUT)
         self.cluster.start()
         self.cluster.wait_for_leader(TIMEOUT)
+
+    def add_hosts(self) -> None:
         self.cluster["a"].manage("raft", "add", "--timeout", str(TIMEOUT), timeout=TIMEOUT)
         self.settle()
 

@@ -119,6 +119,9 @@ class Application:
         self._work()
         return time.monotonic() - began
 
+    def count(self) -> int:
+        return int(self._state.apps.get_model(APP, "Order").objects.count())
+
     def begin_writing(self) -> None:
         """Write to another table twice a second, until end_writing()."""
         notes = self._state.apps.get_model(APP, "Note").objects
