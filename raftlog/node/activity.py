@@ -175,6 +175,7 @@ def _holders_for(wait: Activity, holders: list[Activity], blockers: dict[str, li
 
     if wait.event is WaitEvent.PRIMARY:
         known = {pid: described(each, "its transaction's locks") for each in holders for pid in each.subjects}
+        known["0"] = "a transaction that is committing holds the lock"  # a prepared transaction has no session
         pids = [pid for own in wait.subjects for pid in blockers.get(own, ())]
         return [known.get(pid, f"the session with PID {pid} on the primary holds the lock") for pid in pids]
     return [
