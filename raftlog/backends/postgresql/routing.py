@@ -19,7 +19,7 @@ from raftlog.backends.postgresql.schema.setup import CAPTURED
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.runtime import clock
+from raftlog.runtime import clock, forks
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import Primary
@@ -106,6 +106,7 @@ class Router:
             self._newest, self._is_copied = self.local, True
         return session
 
+    @forks.using_node  # uWSGI's master would stop its node again before that has chosen a primary
     def begin(self, modes: str) -> Begun:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         begin = f"BEGIN READ WRITE {modes}; {START}"
