@@ -241,10 +241,10 @@ def kept_a_copy():
 
 
 def is_stock():
+    assert not inspect_database("default").applied_index
     use_stock_backend()
     write("new")
-    has([*ROWS, "new"])
-    assert not inspect_database("default").applied_index
+    assert sorted(Session.objects.values_list("pk", flat=True)) == [*ROWS, "new"]
     assert not (HOST / "raft").exists()
 
 

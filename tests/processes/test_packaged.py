@@ -55,7 +55,8 @@ from own.base import seen
 ContentType.objects.create(app_label="new", model="row")
 ContentType.objects.filter(app_label="new").update(model="changed")
 assert any(str(query).startswith('UPDATE "django_content_type"') for query in seen), seen
-assert connection.ops.is_own and connection.ops.compiler_module.startswith("raftlog.")
+assert connection.ops.is_own
+assert connection.ops.compiler_module.startswith("raftlog." if connection.vendor == "sqlite" else "django.")
 assert settings.STORAGES["default"]["BACKEND"] == "raftlog.files.ReplicatedStorage"
 assert settings.MIDDLEWARE == ["raftlog.middleware.ServiceUnavailableMiddleware"]
 """
