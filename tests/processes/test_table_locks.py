@@ -165,10 +165,10 @@ def test_a_migration_succeeds_on_busy_tables_and_locks_only_what_it_alters(site)
 
 
 def test_reads_and_writes_wait_for_a_node_that_applies_a_long_entry(site):
-    """Only the nodes that replay the statement sleep: their connections have synchronous_commit off."""
+    """Only the nodes that replay the statement sleep: their connections have synchronous_commit = local."""
     primary = site.primary()
     one, other = (node_id for node_id in "abc" if node_id != primary)
-    slow = f"CASE current_setting('synchronous_commit') WHEN 'off' THEN {2 * TIMEOUT + 3} ELSE 0 END"
+    slow = f"CASE current_setting('synchronous_commit') WHEN 'local' THEN {2 * TIMEOUT + 3} ELSE 0 END"
     site.first[primary].send(f"CREATE TABLE slow AS SELECT pg_sleep({slow})::text <> '' AS x")
     with site.raw(one) as raw:
         sleeps = "SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()"
@@ -234,7 +234,7 @@ def test_a_migration_ends_with_the_primary_which_builds_its_index_later(site):
     site.cluster[leader].kill()
     site.cluster.wait_for_leader(timeout=60, other_than=[leader])
     run(site.first[other], "UPDATE one SET n = n + 1")
-    assert site.first[migration].run("COMMIT") == "TransactionConflict"
+    assert site.first[migration].run("COMMIT") == "PrimaryLost"
     run(site.first[migration], "BEGIN", "ALTER TABLE one ADD COLUMN extra integer", "COMMIT")
     assert site.first[other].run("SELECT n, extra FROM one") == [[1, None]]
     run(site.first[migration], "CREATE INDEX CONCURRENTLY later ON one (n)")
