@@ -56,6 +56,22 @@ def test_a_short_wait_is_only_counted(time, reports, caplog):
     assert not caplog.records
 
 
+@pytest.mark.parametrize(("seconds", "reported_at"), [(0.25, [2.0]), (1.0, [0.5, 0.75, 1.0])])
+def test_only_a_long_wait_is_reported_before_the_routine_interval(time, monkeypatch, seconds, reported_at):
+    moments, wait = [], Wait(WaitEvent.LOCK).__enter__()
+
+    def sleep(interval):
+        time.now += interval
+        if time.now == seconds:
+            wait.__exit__()
+
+    monkeypatch.setattr(clock, "sleep", sleep)
+    waits.reporter.send = lambda report: moments.append(time.now) or {}
+    waits.reporter._running.acquire()
+    waits.reporter._run()
+    assert moments == reported_at
+
+
 def test_a_wait_inside_another_is_counted_once_even_if_it_raises(time):
     with waits.timed() as seconds:
         with pytest.raises(ZeroDivisionError), Wait(WaitEvent.PRIMARY), Wait(WaitEvent.READ_INDEX):  # noqa: PT012

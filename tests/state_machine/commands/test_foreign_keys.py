@@ -1,9 +1,11 @@
 """The triggers flag every change that SQLite's own COMMIT refuses."""
 
+import os
 import random
 import sqlite3
 import types
 from contextlib import ExitStack, closing
+from pathlib import Path
 
 import pytest
 
@@ -167,3 +169,19 @@ def test_after_a_migration_only_a_command_brings_the_triggers_back(tmp_path):
         for has_commands in (True, False):  # beside the project's trigger, only commands are applied one by one
             assert guard.begin(has_commands=has_commands)
             assert guard.can_batch is not has_commands
+
+
+def test_the_journal_of_a_large_statement_is_a_file_even_if_the_project_prefers_memory(tmp_path):
+    def temporary_files():
+        return {path for fd in Path("/proc/self/fd").iterdir() if "etilqs_" in (path := os.path.realpath(fd))}
+
+    with closing(sqlite3.connect(tmp_path / "db.sqlite3", isolation_level=None)) as raw:
+        raw.execute("PRAGMA temp_store = MEMORY")
+        raw.execute("CREATE TABLE large (n, text)")
+        raw.executemany("INSERT INTO large VALUES (0, ?)", [("x" * 3_000,)] * 100)
+        guarded(raw)
+        before = temporary_files()
+        raw.execute("BEGIN")
+        raw.execute("SAVEPOINT entry")
+        raw.execute("UPDATE large SET n = 1")
+        assert temporary_files() - before
