@@ -30,7 +30,7 @@ SLOW: Final = 0.1  # seconds, from which a wait is listed
 URGENT: Final = 0.4  # seconds, from which it is reported at once, so that its log line can give the reason
 LOGGED: Final = 1.0  # seconds, from which it is logged
 REPORT_INTERVAL: Final = 0.25  # seconds between reports while a wait is urgent
-ROUTINE_INTERVAL: Final = 2.0  # otherwise; more frequent reports cost a busy site a tenth of its speed
+ROUTINE_INTERVAL: Final = 2.0  # otherwise, because each report costs the process and its node CPU time
 MAX_UNREPORTED: Final = 65_536  # waits that a process keeps while its node does not answer
 
 Item = TypeVar("Item")
