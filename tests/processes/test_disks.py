@@ -5,6 +5,7 @@ The full disk is a real one: a small tmpfs under the log of one node.
 
 import json
 import os
+import re
 import subprocess
 
 import pytest
@@ -157,7 +158,8 @@ def let_a_sync_fail(cluster, load):
     load.now_comes("failed sync")
     fault(cluster, "a", {"sync": {"errno": "EIO", "match": ".segment"}})
     assert cluster["a"].wait(TIMEOUT) == 2  # the exit code of `raft run` when its disk has failed
-    assert "could not be synced" in cluster["a"].output()
+    # The next sync is that of a new segment if the open one happens to be full.
+    assert re.search(r"\.segment\S* could not be (synced|created).*Input/output error", cluster["a"].output())
     fault(cluster, "a", {})
     cluster["a"].start()
     cluster.wait_for(lambda found: found["a"] is not None, TIMEOUT, "a is up again")
