@@ -34,10 +34,10 @@ from raftlog.consensus.state import HardState
 from raftlog.exceptions import StorageError
 from raftlog.runtime import clock
 from raftlog.snapshots.media import adopt_files, check_root, existing_files
-from raftlog.snapshots.unreplicated import inspect_database
+from raftlog.snapshots.unreplicated import inspect_database, querying
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.files.media import Media, is_configured
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES, UNLOGGED_SQL
 from raftlog.storage import Storage, open_for_reading
 from raftlog.storage.access import adopt_database
 from raftlog.storage.data_directory import load_metadata
@@ -74,6 +74,17 @@ def count_files(settings: Settings) -> int:
         return 0
     check_root(media := Media(settings.data_dir, django_settings.MEDIA_ROOT))
     return sum(stat.S_ISREG(found.st_mode) for _, found in existing_files(media))
+
+
+def refuse_unlogged(alias: str) -> None:
+    """Raise BackupError if the database has tables or sequences whose changes would stay on one host."""
+    if connections[alias].vendor == "postgresql":
+        with querying(alias) as query:
+            if names := sorted(name for (name,) in query(UNLOGGED_SQL)):
+                raise BackupError(
+                    f"raftlog cannot replicate {', '.join(names)}, which would be emptied on a host that crashes. "
+                    "Run `ALTER TABLE … SET LOGGED` on each. Nothing was changed."
+                )
 
 
 def adopt(settings: Settings) -> Configuration:

@@ -29,7 +29,7 @@ _TABLES: Final = {
     f"AND name NOT IN ({OWN_TABLES_SQL}) AND sql NOT LIKE 'CREATE VIRTUAL TABLE%' ORDER BY name",
     # Tables of extensions, such as PostGIS, are left out.
     "postgresql": "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
-    "WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') "
+    "WHERE c.relkind = 'r' AND c.relpersistence <> 't' AND n.nspname NOT IN ('raftlog', 'information_schema') "
     f"AND n.nspname NOT LIKE 'pg\\_%' AND c.relname NOT IN ({OWN_TABLES_SQL}) "
     "AND NOT EXISTS (SELECT 1 FROM pg_depend d "
     "WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e') ORDER BY 1, 2",

@@ -18,7 +18,7 @@ from raftlog.exceptions import DatabaseNotAdopted, IdentityMismatch
 from raftlog.management.raft import init
 from raftlog.node.node import Node
 from raftlog.runtime.staleness import local_reads
-from raftlog.snapshots.unreplicated import inspect_database
+from raftlog.snapshots.unreplicated import inspect_database, refuse_unreplicated
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.storage import open_storage
@@ -126,6 +126,16 @@ def test_a_directory_or_a_database_of_a_cluster_is_refused(databases, settings, 
     storage.close()
     with default_database(ours), pytest.raises(BackupError, match="already has a log, up to entry 1"):
         adopt(settings)
+
+
+@pytest.mark.postgresql
+def test_a_database_with_an_unlogged_table_is_not_adopted(settings, django_db_blocker):
+    database = postgresql.settings(0, "CREATE UNLOGGED TABLE visits (id int)")
+    with django_db_blocker.unblock(), default_database(database):
+        with pytest.raises(DatabaseNotAdopted):
+            refuse_unreplicated(settings)
+        with pytest.raises(BackupError, match=r"cannot replicate visits, .* SET LOGGED"):
+            init.prepare(settings, {}, None)
 
 
 def test_a_missing_sqlite_file_has_no_tables_and_is_not_made(tmp_path, settings, django_db_blocker):

@@ -44,7 +44,11 @@ class GuardedCursor:
 
     def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
         run = super().execute  # type: ignore[misc]
-        self._interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
+        try:
+            self._interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
+        except Exception:
+            self._described = False  # if the commit has failed, a named cursor is gone and must not be closed
+            raise
         return self
 
     def executemany(self, query: Any, params_seq: Iterable[Any], **keywords: Any) -> None:

@@ -38,6 +38,7 @@ from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.transactions.table_schema import UNLOGGED_SQL
 from raftlog.state_machine.transactions.write_set import Replay, Statement
 
 # Gives the application's cursor a result without rows, for a statement that raftlog has run in another form.
@@ -75,6 +76,12 @@ WHERE p.oid >= 16384 AND prosrc ~* $$current_setting\(\s*'\w+\.$$ AND least(age(
 UNION ALL SELECT pg_describe_object(tableoid, oid, 0) FROM pg_constraint
 WHERE age(xmin) <= 0 AND conbin::text ~ ANY (
     SELECT ':funcid ' || oid || ' ' FROM pg_proc WHERE proname = 'current_setting')"""
+_REFUSED_OBJECTS: Final = {
+    _NEED_SETTING: "needs a setting of the session, which other hosts lack when they repeat a row. Check the setting "
+    "in a trigger or policy instead",
+    f"{UNLOGGED_SQL} AND age(c.xmin) <= 0": "is unlogged, so it would be emptied on a host that crashes, but not on "
+    "the others; remove UNLOGGED",
+}
 _MIXED: Final = (
     "a statement that changes the schema cannot use temporary objects too, because other hosts do not have them. "
     "Create the table first, and fill it with INSERT"
@@ -109,7 +116,7 @@ class StatementInterceptor(Transaction):
             self.router.has_custom_setting |= bool(names) and (info.word in ("SET", "DO") or "set_config" in info.calls)
         with self.request():
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
-            if info.word in upkeep.WORDS and not self.session.has_temporary:
+            if info.word in upkeep.WORDS:
                 upkeep.after_statement(self, self._merged(sql, parameters))
 
     def _handle(self, call: Call) -> None:
@@ -201,6 +208,7 @@ class StatementInterceptor(Transaction):
         self.raise_if_dead()
         self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
         self.router.confirm()
+        self.prevents_prepare |= getattr(call.cursor, "withhold", False)  # psycopg adds DECLARE … WITH HOLD later
         if self.session.status is TransactionStatus.INERROR:
             self._send_call(self.session, call)
         elif info.kind is StatementKind.SEVERAL:
@@ -296,20 +304,18 @@ class StatementInterceptor(Transaction):
         with self.altered.statement(text), capture.paused():
             self._send_call(session, call._replace(sql=text))
         self.execute_internally("SELECT raftlog.install()")
-        self._check_independent_of_session()
+        self._check_new_objects()
         rewriting.rewrite_definitions(session.cursor)
         session.schema.forget()
         capture.note(Statement(rewriting.rewritten(call.sql) if call.info.is_rewritten else call.sql, [], own_settings))
 
-    def _check_independent_of_session(self) -> None:
-        """Other hosts check constraints and fill indexes too, without this session's custom settings."""
-        for (name,) in settings.query(self.session.cursor, _NEED_SETTING):
-            with suppress(errors.RaiseException):
-                self.session.run(_ABORT)
-            raise NotReplicable(
-                f"{name} needs a setting of the session, which other hosts lack when they repeat a row. Check the "
-                "setting in a trigger or policy instead"
-            )
+    def _check_new_objects(self) -> None:
+        """Abort the transaction if other hosts could not maintain an object that it has made."""
+        for sql, refusal in _REFUSED_OBJECTS.items():
+            for (name,) in settings.query(self.session.cursor, sql):
+                with suppress(errors.RaiseException):
+                    self.session.run(_ABORT)
+                raise NotReplicable(f"{name} {refusal}")
 
     def _changes_temporary(self, call: Call) -> bool:
         """Try a statement, and keep its effects if it changes only temporary objects. Raises NotReplicable."""

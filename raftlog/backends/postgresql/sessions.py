@@ -36,11 +36,13 @@ MAX_DATABASES: Final = 16  # a test process sees many
 FIRST_OWN_OID: Final = 16_384
 
 # Whether the session has used temporary objects, and whether it has anything that no other session could have.
+# The cursor of an iterator() does not count, because only the Python object that has declared it fetches from it.
 _STATE: Final = """
 SELECT pg_my_temp_schema() <> 0, EXISTS (
     SELECT FROM pg_depend WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, pg_my_temp_schema())
     UNION ALL SELECT FROM pg_lock_status() WHERE pid = pg_backend_pid() AND locktype = 'advisory'
-    UNION ALL SELECT FROM pg_prepared_statements WHERE from_sql UNION ALL SELECT FROM pg_cursors WHERE is_holdable)"""
+    UNION ALL SELECT FROM pg_prepared_statements WHERE from_sql
+    UNION ALL SELECT FROM pg_cursors WHERE is_holdable AND name !~ '^_django_curs_')"""
 _OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname = %s ORDER BY pg_type_is_visible(oid)"
 
 # By Session.database: the schema's version, its catalog, and when a session last saw that version.

@@ -68,6 +68,12 @@ _COLLECT: Final = (
     "raftlog.schema_version(), current_setting('transaction_isolation'), current_setting('transaction_read_only')"
 )
 _PREPARE: Final = "SET LOCAL role = none; PREPARE TRANSACTION {}"
+# COMMIT runs the rest of each held cursor's query, when it is too late to capture what that writes.
+_COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
+_HELD_CURSOR_WRITES: Final = (
+    "the transaction was rolled back, because the query of a cursor WITH HOLD writes or uses a sequence. Call "
+    ".iterator() inside atomic(), or declare the cursor without HOLD"
+)
 _CANNOT_PREPARE: Final = (
     "a SERIALIZABLE transaction that writes must be prepared before it commits, and this one cannot be. Set "
     "max_prepared_transactions in postgresql.conf, and use no temporary tables or held cursors in its session"
@@ -240,6 +246,8 @@ class Transaction(BaseTransaction):
                 raise NotReplicable(_NOTIFIED) from error
             if error.diag.source_function == "CheckForSessionAndXactLocks":
                 raise NotReplicable(_LOCKED_TWICE) from error
+            if isinstance(error, errors.ReadOnlySqlTransaction) and self.prevents_prepare:
+                raise NotReplicable(_HELD_CURSOR_WRITES) from error
             if error.sqlstate == gate.BEHIND:
                 raise self._lost(error) from error
             raise
@@ -294,7 +302,7 @@ class Transaction(BaseTransaction):
         """With a gid, prepare first: only that reveals a notification from a function, which other hosts would miss."""
         if gid:
             self.session.run(_PREPARE.format(quote(gid)))
-        self.session.run(f"COMMIT PREPARED {quote(gid)}" if gid else "COMMIT")
+        self.session.run(f"COMMIT PREPARED {quote(gid)}" if gid else _COMMIT)
         self._listen()
 
     def _marking(self, gid: str) -> str:
@@ -320,13 +328,13 @@ class Transaction(BaseTransaction):
         session, origin = self.session, write_set.origin
         if self.log.is_inline:  # a test database has no node, so it commits first and records the entry then
             if session.status is not TransactionStatus.IDLE:
-                session.run("COMMIT")
+                session.run(_COMMIT)
             self.applier.has_rows = True
         elif origin is not None and not self._gid:  # its fragments, if any, are in the log by now
             session.run(self._marking(origin.gid))
             self._gid = origin.gid
             if origin.gid.endswith(gate.UNPREPARED):  # the server finishes this even if the application dies
-                waiting = f"SELECT raftlog.await_release({quote(origin.gid)}, {self.log.timeout}); COMMIT"
+                waiting = f"SELECT raftlog.await_release({quote(origin.gid)}, {self.log.timeout}); {_COMMIT}"
                 session.connection.pgconn.send_query(waiting.encode())
                 session.connection.wait(generators.send(session.connection.pgconn))
         self._is_proposed = origin is not None

@@ -13,14 +13,17 @@ WORDS = ("ANALYZE", "ANALYSE", "VACUUM")
 
 def after_statement(transaction: Transaction, sql: str) -> None:
     """Call this once the statement has succeeded on this connection."""
-    ((search_path,),) = transaction.execute_internally("SHOW search_path")
-    origin = transaction.router.node_of(transaction.session)
+    router = transaction.router
+    session = router.last if transaction.in_autocommit and router.is_pinned else transaction.session
+    (((search_path,),),) = session.run("SHOW search_path")
+    origin = router.node_of(session)
 
     def send() -> None:
         if not transaction.log.is_inline:
             transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, origin))
 
-    transaction.when_committed(send)
+    if not session.has_temporary:
+        transaction.when_committed(send)
 
 
 def without_full(sql: str) -> str:

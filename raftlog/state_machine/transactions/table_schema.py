@@ -29,6 +29,10 @@ OWN_TABLES_SQL: Final = ", ".join(f"'{name}'" for name in OWN_TABLES)
 # PostgreSQL: pg_class c is an extension's table that the role cannot write, and so cannot give triggers or rows.
 READ_ONLY_EXTENSION_SQL: Final = """(NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
     AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')))"""
+# PostgreSQL: the project's unlogged tables and sequences, which cannot be replicated.
+UNLOGGED_SQL: Final = """SELECT c.oid::regclass::text FROM pg_class c
+WHERE relpersistence = 'u' AND relkind IN ('r', 'p', 'S')
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"""
 # The prefix for the names of raftlog's own triggers.
 OWN_TRIGGER_PREFIX: Final = "raftlog_"
 

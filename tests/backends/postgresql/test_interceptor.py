@@ -282,7 +282,10 @@ def test_a_failed_schema_change_leaves_nothing(database):
 
 REFUSED = [
     ("CREATE UNLOGGED TABLE t (a int)", "unlogged"),
-    ("ALTER TABLE parent SET UNLOGGED", "unlogged"),
+    ("ALTER TABLE worded SET UNLOGGED", "unlogged"),
+    ("DO $$ BEGIN CREATE UNLOGGED TABLE t (a int); END $$", "unlogged"),
+    ("SELECT 1 AS a INTO UNLOGGED t", "unlogged"),
+    ("CREATE UNLOGGED SEQUENCE s", "unlogged"),
     ("PREPARE TRANSACTION 'x'", "two-phase"),
     ("SET session_replication_role = replica", "triggers"),
     ("SELECT set_config('session_replication_role', 'replica', false)", "change capture"),

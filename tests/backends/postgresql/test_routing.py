@@ -8,6 +8,8 @@ from psycopg.types import TypeInfo
 from psycopg.types.hstore import register_hstore
 
 from raftlog.backends.postgresql.capture.settings import query
+from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster
 
 TABLES = f"""{SCHEMA}
@@ -153,3 +155,37 @@ def test_a_materialized_view_is_refreshed_concurrently(cluster, follower):
     follower.run("INSERT INTO worded VALUES ('a', 1)")
     follower.run("REFRESH MATERIALIZED VIEW CONCURRENTLY counted")
     assert [host.run("TABLE counted") for host in cluster.hosts] == [[(1,)]] * 2
+
+
+def iterate(host, sql):
+    """Run a query as QuerySet.iterator() does, which holds its cursor unless it is in a transaction."""
+    with host.connection.chunked_cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchall()
+
+
+@pytest.mark.parametrize("number", [0, 1], ids=["primary", "follower"])
+def test_an_iterator_may_call_a_volatile_function_and_does_not_pin_its_connection(cluster, number):
+    host = cluster.hosts[number]
+    host.run("CREATE FUNCTION one() RETURNS int VOLATILE LANGUAGE sql AS 'SELECT 1'")
+    assert iterate(host, "SELECT one()") == [(1,)]
+    assert iterate(host, "TABLE clock") == [(False,)]
+    assert not host.interceptor.router.is_pinned
+
+
+@pytest.mark.parametrize("call", ["add()", "nextval('parent_id_seq')"])
+def test_a_held_cursor_cannot_write_because_its_query_would_run_after_the_capture(follower, call):
+    follower.run("CREATE FUNCTION add() RETURNS int LANGUAGE sql AS $$INSERT INTO worded VALUES ('a', 1) RETURNING n$$")
+    with pytest.raises(NotReplicable, match="inside atomic"):
+        iterate(follower, f"SELECT {call}")
+    with pytest.raises(NotReplicable, match="without HOLD"):
+        follower.run(f"DECLARE held CURSOR WITH HOLD FOR SELECT {call}")
+    with transaction.atomic(follower.name):
+        assert iterate(follower, f"SELECT {call}") == [(1,)]
+
+
+def test_vacuum_on_a_pinned_connection_runs_on_the_primary_and_then_on_its_own_host(cluster, follower):
+    follower.run("SELECT pg_advisory_lock(7)")
+    follower.run("VACUUM worded")
+    (statement,) = decode_write_set(cluster.entries[-1]).steps
+    assert (statement.sql, statement.origin) == ("VACUUM worded", cluster.primary.node_id)

@@ -59,7 +59,6 @@ _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 _WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
 _CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
 _PINNING: Final = ("PREPARE", "DEALLOCATE", "DECLARE", "CLOSE", "DISCARD")
-_UNLOGGED: Final = "an unlogged table would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
 TWO_PHASE_REFUSAL: Final = (
     "a two-phase commit would be decided on this host alone; use atomic(), whose transaction all hosts commit"
 )
@@ -175,7 +174,6 @@ def _refusal(word: str, words: Words) -> str:
     changes_schema = word in ("CREATE", "ALTER", "DROP")
     is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
     reasons = (
-        (changes_schema and words.has(("CREATE", "SET"), ("UNLOGGED",)), _UNLOGGED),
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
         (is_prepared, TWO_PHASE_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
