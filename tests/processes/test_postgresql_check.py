@@ -78,6 +78,15 @@ def test_the_printed_lines_make_a_server_usable(tmp_path):
             admin.execute("SELECT pg_reload_conf()")
         assert check(a) == ([("a", "ok", "reached from b"), ("b", "ok", "reached from a")], {})
 
+        with b.server.connect() as admin:
+            admin.execute("ALTER ROLE clerk NOSUPERUSER")
+        results = {row["what"]: row for row in json.loads(run(b, "check", "--json").stdout)["checks"]}
+        assert results["privilege"]["result"] == "failed"
+        with b.server.connect() as admin:
+            admin.execute(results["privilege"]["detail"].partition("run: ")[2])
+            assert '"privilege"' not in run(b, "check", "--json").stdout
+            admin.execute("ALTER ROLE clerk SUPERUSER")
+
         set_option(a, "PUBLISHED_CONNECTION", f"host=127.0.0.1 port={b.server.port}")
         assert "leads to another database" in check(a)[0][0][2]
 

@@ -1,9 +1,9 @@
 """Check that this host's node can run and reach its peers, without changing anything.
 
-Checks the settings, the data directory, the database, its pooler and the port. It also contacts every other member
-using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down is only a warning,
-because nodes are started one at a time. So is anything that it finds and raftlog does not replicate, such as files
-beside the database and local caches.
+Checks the settings, the data directory, the database with its role and pooler, and the port. It also contacts every
+other member using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down is
+only a warning, because nodes are started one at a time. So is anything that it finds and raftlog does not replicate,
+such as files beside the database and local caches.
 
 With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
 that a server's postgresql.conf and pg_hba.conf lack are printed below the table.
@@ -35,10 +35,11 @@ from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
 from raftlog.node import database_access
-from raftlog.snapshots.unreplicated import refuse_unreplicated
+from raftlog.snapshots.unreplicated import querying, refuse_unreplicated
 from raftlog.state_machine.port import port_of
 
 OK, FAILED, WARNING = "ok", "failed", "warning"
+_LACKS_PRIVILEGE = "SELECT quote_ident(user) WHERE NOT has_parameter_privilege('session_replication_role', 'SET')"
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -50,7 +51,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     missing: MissingLines = {}
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
-        rows += [directory_row(settings), database_row(settings), *pooler_rows(settings), port_row(settings)]
+        rows += [directory_row(settings), database_row(settings), *postgresql_rows(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
         server_rows, missing = check_servers(settings, options["timeout"])
@@ -108,18 +109,21 @@ def database_row(settings: Settings) -> Row:
     return ("database", OK, f"{alias}: all changes go through the log")
 
 
-def pooler_rows(settings: Settings) -> list[Row]:
-    """Behind a pooler, the node needs a direct connection to the same database."""
+def postgresql_rows(settings: Settings) -> Iterator[Row]:
+    """The node needs one privilege and, behind a pooler, a direct connection to the same database."""
     connection = connections[settings.database]
     if connection.vendor != "postgresql":
-        return []
+        return
     try:
         problem = port_of(connection).pooler_problem()
+        with querying(settings.database) as query:
+            lacking = query(_LACKS_PRIVILEGE)
     except (DatabaseError, SettingsError) as error:
-        problem = str(error).strip()
+        problem, lacking = str(error).strip(), []
     if problem or settings.direct_connection:
-        return [("direct connection", FAILED if problem else OK, problem or "reaches the same database")]
-    return []
+        yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
+    for (role,) in lacking:
+        yield "privilege", FAILED, f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
 
 
 def port_row(settings: Settings) -> Row:

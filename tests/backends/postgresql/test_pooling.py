@@ -14,7 +14,7 @@ from raftlog.client.node_log import log_for
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
-from raftlog.management.raft.check import FAILED, OK, pooler_rows
+from raftlog.management.raft.check import FAILED, OK, postgresql_rows
 from raftlog.state_machine.commands.context import applying
 from tests import services
 from tests.backends.postgresql import Database, Running, connect
@@ -149,7 +149,7 @@ def test_the_node_applies_only_over_a_direct_connection(stack, database, pgbounc
 def test_raft_check_names_the_setting(stack, database, pgbouncer, settings, direct, result, detail):
     settings.RAFTLOG = {"DATABASE": "another"} | ({"DIRECT_CONNECTION": direct} if direct else {})
     another(stack, database, PORT=pgbouncer)
-    [row] = pooler_rows(load_settings())
+    [row] = postgresql_rows(load_settings())
     assert row[1] == result
     assert detail in row[2]
 
