@@ -52,11 +52,11 @@ def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on:
         elif arguments[0] == "systemctl":
             printed.append("")
         else:
-            printed.append(_manage(node, [instead.get(word, word) for word in arguments]))
+            printed.append(confirmed(node, [instead.get(word, word) for word in arguments]))
     return printed
 
 
-def _manage(node: Host, arguments: list[str]) -> str:
+def confirmed(node: Host, arguments: list[str]) -> str:
     """Nobody can be asked here: the answer is in the command, as its message says."""
     try:
         return node.manage(*arguments, timeout=TIMEOUT)
