@@ -125,7 +125,9 @@ def _missing(alias: str, member: Member, tables: list[tuple[str, str]]) -> Loss:
         return Loss()
     count = sum(missing.values())
     where = ", ".join(sorted(missing, key=lambda name: -missing[name])[:SHOWN]) + ", …" * (len(missing) > SHOWN)
-    return Loss(count, f"{count:,} row{'s' * (count != 1)} that {member.node_id} does not have (in {where})")
+    return Loss(
+        count, f"{count:,} row{'s' * (count != 1)} that {member.node_id} lacks or has with other values (in {where})"
+    )
 
 
 def _is_only_member(settings: Settings) -> bool:

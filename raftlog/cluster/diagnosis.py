@@ -155,12 +155,12 @@ def _whose_fault(name: str, found: list[Found], report: ClusterReport, here: str
     return [own, *(condition for condition in found if condition["name"] != name)]
 
 
-def when_all_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
-    """If every database has diverged, none can be repaired from another, so report a single condition instead."""
+def merge_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
+    """Report a diverged database once. If all have diverged, none can repair another, which is a single condition."""
     diverged = {each["node_id"] for each in found if each["name"] in ("diverged", "diverged_by_command")}
     voters = {row.node_id for row in report.members if row.kind in ("voter", "leaving")}
     if len(voters) < 2 or not voters <= diverged:
-        return found
+        return [each for each in found if each["name"] != "warning" or each["text"].partition(": ")[0] not in diverged]
     condition = describe_condition("all_diverged", member=report.leader_id or min(voters))
     return [condition, *(each for each in found if each["node_id"] not in diverged)]
 

@@ -354,7 +354,7 @@ def sentence(found: dict[str, Any]) -> str:
             )
         if not found["majority"]:
             return f"The data differs ({nodes}) and no majority agrees. Decide which copy is right before repairing."
-        return f"{nodes} differ from the majority. On each of their hosts: manage.py raft repair --database"
+        return f"The data on {nodes} differs from the majority's. To rebuild it there: manage.py raft repair --database"
     text = f"{', '.join(found['identical'])} are identical at entry {found['index']}"
     text += f": {len(found['tables'])} tables, {rows:,} rows"
     return (

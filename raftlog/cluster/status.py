@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from raftlog.cluster.dates import dates_of
-from raftlog.cluster.diagnosis import SILENT, diagnose, when_all_diverged
+from raftlog.cluster.diagnosis import SILENT, diagnose, merge_diverged
 from raftlog.cluster.reach import SILENCE, Errors, Probe, cause_of
 from raftlog.cluster.report import UNKNOWN, ClusterReport, MemberReport, MemberStatus, NodeStatus, SelfReported
 from raftlog.cluster.survivors import SurvivorError, read_directory
@@ -188,7 +188,7 @@ def summarize(
         **dates_of(rows),
     )
     found = diagnose(report, here)
-    report.conditions = when_all_diverged(found, report)
+    report.conditions = merge_diverged(found, report)
     not_up = {condition["node_id"] for condition in found if not condition["is_up"]}
     for row in rows:
         row.up = row.reachable and row.node_id not in not_up

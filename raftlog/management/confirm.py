@@ -31,10 +31,10 @@ def add_confirm_arguments(parser: CommandParser) -> None:
     )
 
 
-def refuse_running_node(settings: Settings) -> None:
+def refuse_running_node(settings: Settings, advice: str = "Stop it first.") -> None:
     """Raise CommandError if this host's node is running."""
     if is_listening(settings):
-        raise CommandError(f"This host's node ({settings.node_id}) is running. Stop it first.")
+        raise CommandError(f"This host's node ({settings.node_id}) is running. {advice}")
 
 
 def confirm(output: Output, question: str, options: dict[str, Any]) -> None:

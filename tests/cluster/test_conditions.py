@@ -146,6 +146,13 @@ def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
     )
 
 
+def test_a_diverged_database_is_reported_once_and_by_its_peers_only_while_its_node_is_silent():
+    peers = {"a": status("a", warnings=[f"c: {DIVERGED}something"]), "b": status("b", role="leader")}
+    report = report_of(settings(), **peers, c=status("c", problems=[f"{DIVERGED}something"]))
+    assert [(each["node_id"], each["name"]) for each in report.conditions] == [("c", "diverged")]
+    assert "warning" in [each["name"] for each in report_of(settings(), **peers).conditions]
+
+
 def test_a_cluster_whose_databases_have_all_diverged_starts_over_with_one_of_them():
     diverged = {"problems": [f"{DIVERGED}it was modified outside the log"], "warnings": ["c: diverged, too"]}
     report = report_of(

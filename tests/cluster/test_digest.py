@@ -134,7 +134,7 @@ def test_the_minority_is_named_with_its_rows_and_those_of_the_majority(theirs, e
     [difference] = found["differences"]
     assert (difference["node"], difference["table"], difference["cause"]) == ("b", "t", "not by the log")
     assert [(row["key"], row["reference"], row["node"]) for row in difference["rows"]] == expected
-    assert "b differ from the majority" in sentence(found)
+    assert "data on b differs from the majority" in sentence(found)
     assert len(difference_lines(difference, "a")) == 3
 
 
@@ -228,7 +228,7 @@ def test_a_node_whose_rows_cannot_be_fetched_differs_only_by_sums_at_the_same_en
 @pytest.mark.parametrize("odd", "abc")
 def test_with_equal_rows_and_other_results_the_minority_is_named(odd):
     found = report(FakeDigest(*(FakeMember(name, ROWS, hashes="xxxxyyyyy" if name == odd else "") for name in "abc")))
-    assert sentence(found).startswith(f"{odd} differ from the majority")
+    assert sentence(found).startswith(f"The data on {odd} differs from the majority")
     assert odd not in found["identical"]
 
 

@@ -122,7 +122,8 @@ def test_repair_cuts_the_log_and_keeps_the_damaged_file(directory):
     assert raft("verify")[0] == 0
     code, output = raft("repair")
     assert code == 0
-    assert "nothing is damaged" in output
+    assert "is not damaged" in output
+    assert "raft repair --database" in output
     assert "It will fetch them when you start it" in output
 
 

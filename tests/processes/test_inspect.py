@@ -96,7 +96,8 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     )
     assert victim.stop(timeout=60) == 0
     with pytest.raises(
-        RaftlogError, match=r"1 row that \w does not have \(in \w+\)\. Nothing was changed.* --move-aside 1"
+        RaftlogError,
+        match=r"1 row that \w lacks .* \(in \w+\)\. Nothing was changed.* --move-aside 1",
     ):
         victim.manage("raft", "repair", "--database", "--noinput", timeout=BOUND)
     ok, [repaired] = raft(victim, "repair", "--database", "--from-peers", "--move-aside", "1", "--json")

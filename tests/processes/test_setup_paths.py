@@ -130,14 +130,14 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     a.stop()
     refused = a.run("raft", "repair", "--database", answers="yes\n")
     assert refused.returncode == 1
-    assert "300 rows that b does not have" in refused.stdout
+    assert "300 rows that b lacks" in refused.stdout
     assert "manage.py raft init --adopt" in refused.stdout
     told = [carry_out(a, "raft init --adopt")]
     assert "1 write in the log, after entry" in told[0]
     told += follow(hosts, told[0])
     assert_well(hosts, 800)
     # The others had written a row that a does not have. raftlog names the row when it sets it aside, and keeps a file.
-    assert "1 row that a does not have" in " ".join(told)
+    assert "1 row that a lacks" in " ".join(told)
     (kept,) = [path for path in b.directory.glob("db.sqlite3.before-*") if not path.name.endswith(("-wal", "-shm"))]
     with closing(sqlite3.connect(kept)) as raw:
         assert raw.execute("SELECT count(*) FROM auth_group WHERE name = 'order'").fetchone() == (1,)

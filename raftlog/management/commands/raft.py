@@ -82,7 +82,7 @@ class Command(BaseCommand):
             with nullcontext() if getattr(subcommand, "FRESH_READS", False) else local_reads():
                 code = subcommand.run(options, output)
         except DirectoryInUse as error:
-            raise CommandError(f"{error}. Stop it first, or set another DATA_DIR") from error
+            raise CommandError(f"{error}. Stop it first. No two nodes can share a DATA_DIR") from error
         except CommandError as error:
             error.args = (reword(str(error)),)
             raise

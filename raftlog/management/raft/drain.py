@@ -59,7 +59,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     wait_until = partial(_wait_until, options["timeout"])
     if options["undo"]:
         unmark(RealFileSystem(), str(settings.data_dir), DRAINED)
-        output.line(f"waiting until {settings.node_id} is ready")
+        output.line(f"waiting until {settings.node_id} is ready; if it takes long, `manage.py raft status` says why")
         wait_until(partial(_why_not_ready, settings))
         clock.sleep(options["grace"])
         output.line(f"{settings.node_id} is in service", style="green")

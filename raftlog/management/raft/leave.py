@@ -41,7 +41,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    refuse_running_node(settings)
+    refuse_running_node(settings, "Stop it first, but leave the other nodes running.")
     name = connections[settings.database].settings_dict["NAME"]
     if behind := reasons_to_be_behind(settings):
         warning = f"{name} may be behind the cluster: {'; '.join(behind)}."

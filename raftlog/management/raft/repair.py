@@ -100,7 +100,8 @@ def repair_log(
     if not plan.is_needed:
         is_recovering = read_directory(plan.directory).is_recovering
         output.result({**report, "repairing": is_recovering, "done": False})
-        output.line(f"{plan.directory}: nothing is damaged", style="green")
+        output.line(f"The log in {plan.directory} is not damaged.", style="green")
+        output.line("The database was not checked. If it has diverged, run: manage.py raft repair --database")
         if is_recovering:
             output.line("The node is still missing entries that its disk lost. It will fetch them when you start it.")
         return DONE
