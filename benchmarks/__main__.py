@@ -6,7 +6,7 @@ servers are not installed is skipped.
 
 systems:
   postgresql, galera, raftlog-sqlite, raftlog-pg
-  Append -noretry to run raftlog without the retry middleware (on SQLite with transaction_mode IMMEDIATE), -snapshot for
+  Append -retry to add the retry middleware (without it, SQLite has transaction_mode IMMEDIATE), -snapshot for
   snapshot isolation, and @DIRECTORY to use another checkout of raftlog.
 """
 
@@ -32,7 +32,7 @@ from benchmarks.whole_site.network import Network
 from benchmarks.whole_site.systems import system_class
 from benchmarks.whole_site.workloads import WORKLOADS
 
-SYSTEMS = "postgresql,galera,raftlog-sqlite,raftlog-sqlite-noretry,raftlog-pg"
+SYSTEMS = "postgresql,raftlog-sqlite,raftlog-sqlite-retry,raftlog-pg,galera"
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:

@@ -26,7 +26,7 @@ from raftlog.testing.processes import free_ports
 HOSTS: Final = "abc"
 ROOT: Final = Path(__file__).resolve().parents[2]
 GALERA: Final = Path("/usr/lib/galera/libgalera_smm.so")
-RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "snapshot", "noretry"}
+RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "snapshot", "retry"}
 
 
 def _as_user(user: str, command: list[Any]) -> list[Any]:
@@ -209,14 +209,14 @@ class Raftlog(WithPostgreSQL):
             raftlog["PUBLISHED_CONNECTION"] = f"host={FAR}"
         else:
             raftlog["ELECTION_TIMEOUT"] = 3.0  # the load starves the nodes of CPU time
-        middleware = [] if {"noretry", "pg"} & set(self.words) else ["raftlog.middleware.RetryConflictsMiddleware"]
+        middleware = ["raftlog.middleware.RetryConflictsMiddleware"] if "retry" in self.words else []
         return {"database": self.database(host), "raftlog": raftlog, "middleware": middleware}
 
     def database(self, host: str) -> dict[str, Any]:
         options: dict[str, Any] = {"isolation": "snapshot"} if "snapshot" in self.words else {}
         if "pg" in self.words:
             return {"ENGINE": "raftlog.backends.postgresql", **self.local(host)}
-        if "noretry" in self.words:  # as docs/howto/transactions.md advises
+        if "retry" not in self.words:  # as docs/howto/transactions.md advises
             options |= {"transaction_mode": "IMMEDIATE", "timeout": 20}
         path = str(self.directory / f"{host}.sqlite3")
         return {"ENGINE": "raftlog.backends.sqlite3", "NAME": path, "OPTIONS": options}
