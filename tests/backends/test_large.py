@@ -1,6 +1,7 @@
 """Large statements, large transactions and schema changes on large tables, with the thresholds set low."""
 
 import contextlib
+import threading
 import tracemalloc
 
 import pytest
@@ -432,3 +433,20 @@ def test_a_test_database_takes_the_same_paths(vendor, tmp_path, django_db_blocke
             assert (last.fragments is not None, last.flags & HAS_REPLAYS) == (True, HAS_REPLAYS)
             assert database.run("SELECT count(*) FROM copy WHERE text = 'all'") == [(ROWS,)]
             database.assert_equal()
+
+
+def test_a_large_statement_waits_for_a_vacuum_but_not_for_a_writer(cluster):
+    if cluster.is_sqlite:
+        pytest.skip("SQLite has no table locks")
+    cluster.one.run("SET deadlock_timeout = '60s'")
+    for mode, is_replayed in (("SHARE UPDATE EXCLUSIVE", True), ("ROW EXCLUSIVE", False)):
+        with postgresql.connect(cluster.one.connection.settings_dict) as other:
+            other.execute(f"BEGIN; LOCK thing IN {mode} MODE")
+            end = threading.Timer(1.0, other.execute, ["COMMIT"])
+            if is_replayed:  # as autovacuum gives way
+                end.start()
+            assert cluster.things.update(text=mode) == ROWS
+            if is_replayed:
+                end.join()
+        assert bool(decode_write_set(cluster.entries[-1]).flags & HAS_REPLAYS) == is_replayed
+    cluster.one.run("RESET deadlock_timeout")

@@ -67,6 +67,14 @@ SELECT (SELECT ROW(count(*), sum(version))::text FROM part WHERE is_own),
 _HIDES_ROWS: Final = """
 SELECT current_setting('transaction_isolation') !~ '^read '
     OR EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND row_security_active(oid))"""
+# How long a large statement waits for its tables, in ms. It gives up before PostgreSQL would look for a deadlock,
+# unless only a vacuum is in the way, because that look is also what interrupts autovacuum.
+_LOCK_TIMEOUT: Final = """
+SELECT 500 + CASE WHEN bool_and(mode = 'ShareUpdateExclusiveLock')
+    THEN (SELECT setting::int FROM pg_settings WHERE name = 'deadlock_timeout') ELSE 0 END
+FROM pg_locks WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND relation = ANY(%s::text[]::regclass[]) AND pid IS DISTINCT FROM pg_backend_pid()
+    AND mode NOT IN ('AccessShareLock', 'RowShareLock')"""
 # New constraints and indexes that read a setting, or call a function that reads a custom one.
 _NEED_SETTING: Final = r"""
 SELECT pg_describe_object(d.classid, d.objid, 0) FROM pg_proc p
@@ -439,10 +447,12 @@ class StatementInterceptor(Transaction):
         )
         if not isolation.startswith("read ") or (step := examine()) is None:
             return False
-        tables = ", ".join(f"ONLY {session.schema.sql_name(name)}" for name in step.reads)
-        try:  # it gives up before PostgreSQL would look for a deadlock
+        tables = [session.schema.sql_name(name) for name in step.reads]
+        ((timeout,),) = settings.query(session.cursor, _LOCK_TIMEOUT, tables)
+        try:
             session.run(
-                f"SAVEPOINT raftlog_large; SET LOCAL lock_timeout = 500; LOCK {tables} IN SHARE ROW EXCLUSIVE MODE"
+                f"SAVEPOINT raftlog_large; SET LOCAL lock_timeout = {timeout}; "
+                f"LOCK ONLY {', ONLY '.join(tables)} IN SHARE ROW EXCLUSIVE MODE"
             )
         except (errors.LockNotAvailable, errors.DeadlockDetected, errors.InsufficientPrivilege):
             session.run("ROLLBACK TO raftlog_large; RELEASE raftlog_large")
