@@ -18,6 +18,7 @@ EXPECTED: dict[str, tuple[str, str]] = {
         ),
         ("differs", "a statement outside a transaction runs on the host's own copy, so it does not wait"),
     ),
+    "multiple-cic": ("hangs", "the nodes build the index, so its function cannot release the application's lock"),
     "partition-drop-index-locking": ("differs", "pg_stat_activity shows raftlog's own last statement"),
     "plpgsql-toast": ("differs", "a code block cannot COMMIT"),
     "stats": ("differs", "each server has its own statistics"),
