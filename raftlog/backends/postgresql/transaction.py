@@ -29,6 +29,7 @@ from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sql.statements import describe
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.exceptions import (
@@ -70,9 +71,10 @@ _COLLECT: Final = (
 _PREPARE: Final = "SET LOCAL role = none; PREPARE TRANSACTION {}"
 # COMMIT runs the rest of each held cursor's query, when it is too late to capture what that writes.
 _COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
+_HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 _HELD_CURSOR_WRITES: Final = (
-    "the transaction was rolled back, because the query of a cursor WITH HOLD writes or uses a sequence. Call "
-    ".iterator() inside atomic(), or declare the cursor without HOLD"
+    "the transaction was rolled back, because the query of a cursor WITH HOLD may write or use a sequence. Call "
+    ".iterator() inside atomic(), declare the cursor without HOLD, or close it before the commit"
 )
 _CANNOT_PREPARE: Final = (
     "a SERIALIZABLE transaction that writes must be prepared before it commits, and this one cannot be. Set "
@@ -270,8 +272,8 @@ class Transaction(BaseTransaction):
         if not (capture.has_changes or self.command or (sequences and read_only == "off")):
             self._commit_unchanged(gid if can_prepare and self.ran_code else "")
             return
-        if isolation == "serializable" and not (can_prepare or self.log.is_inline):
-            raise NotReplicable(_CANNOT_PREPARE)
+        if not can_prepare:
+            self._check_unprepared(isolation)
         has_snapshot = not isolation.startswith("read ")
         if self.altered is None:
             if has_snapshot and schema_version is None and not self._gid:
@@ -297,6 +299,18 @@ class Transaction(BaseTransaction):
         if self.has_advisory_lock and (self.may_pin or session.is_pinned):
             return session.run("SHOW transaction_isolation") == [[("serializable",)]]
         return True
+
+    def _check_unprepared(self, isolation: str) -> None:
+        """Refuse what could fail during COMMIT, when the entry is already in the log."""
+        if isolation == "serializable" and not self.log.is_inline:
+            raise NotReplicable(_CANNOT_PREPARE)
+        schema = self.session.schema
+        if (self.prevents_prepare or self.ran_code) and any(
+            not info.calls.isdisjoint({"nextval", "setval", *schema.code()[0]})
+            or schema.needs_primary(info.words & schema.views(), frozenset())
+            for info in (describe(sql) for (sql,) in self.session.run(_HELD_CURSORS)[0])
+        ):
+            raise NotReplicable(_HELD_CURSOR_WRITES)
 
     def _commit_unchanged(self, gid: str = "") -> None:
         """With a gid, prepare first: only that reveals a notification from a function, which other hosts would miss."""

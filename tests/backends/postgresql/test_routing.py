@@ -184,6 +184,24 @@ def test_a_held_cursor_cannot_write_because_its_query_would_run_after_the_captur
         assert iterate(follower, f"SELECT {call}") == [(1,)]
 
 
+@pytest.mark.parametrize("sql", ["SELECT add()", "SELECT nextval('parent_id_seq')", "TABLE adding"])
+def test_a_held_cursor_that_may_write_is_refused_before_the_other_changes_commit(cluster, follower, sql):
+    follower.run("CREATE FUNCTION add() RETURNS int LANGUAGE sql AS $$INSERT INTO worded VALUES ('a', 1) RETURNING n$$")
+    follower.run("CREATE VIEW adding AS SELECT add()")
+    with pytest.raises(NotReplicable, match="close it"):
+        follower.run(f"INSERT INTO worded VALUES ('b', 2); DECLARE held CURSOR WITH HOLD FOR {sql}")
+    assert [host.run("TABLE worded") for host in cluster.hosts] == [[]] * 2
+
+    with transaction.atomic(follower.name):
+        follower.run(f"DECLARE held CURSOR WITH HOLD FOR {sql}")
+        follower.run("FETCH ALL FROM held")
+        follower.run("CLOSE held")
+        follower.run("INSERT INTO worded VALUES ('b', 2)")
+        follower.run("DECLARE reading CURSOR WITH HOLD FOR SELECT max(n) FROM worded WHERE now() IS NOT NULL")
+    assert follower.run("FETCH ALL FROM reading") == [(2,)]
+    follower.run("DROP VIEW adding")  # the fixture reads every view
+
+
 def test_vacuum_on_a_pinned_connection_runs_on_the_primary_and_then_on_its_own_host(cluster, follower):
     follower.run("SELECT pg_advisory_lock(7)")
     follower.run("VACUUM worded")
