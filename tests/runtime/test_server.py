@@ -279,6 +279,7 @@ def test_waiting_callers_are_answered_when_a_node_stops_serving():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         node = cluster.servers[leader]
+        cluster.propose(leader, cluster.payloads())  # a new leader holds proposals back until it has heard of all locks
         for follower in cluster.followers():
             cluster.network.crash(follower)
         answered, outcomes = threading.Event(), []
