@@ -1,6 +1,6 @@
 # Preview the documentation with `mkdocs serve`. CI runs `mkdocs build --strict`.
 site_name: raftlog
-site_description: Raft-based database replication for Django
+site_description: A Raft-replicated command log for Django
 docs_dir: docs
 strict: true
 theme:
@@ -27,6 +27,8 @@ plugins:
 nav:
   - Home: index.md
   - Getting started:
+      - Add replicated state to a project: tutorial-state.md
+      - Is raftlog for you?: is-it-for-you.md
       - Raft in a minute: raft.md
       - A site on three nodes: tutorial.md
       - A small shop: tutorial-shop.md
