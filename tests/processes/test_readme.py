@@ -1,5 +1,6 @@
 """README's example works as it is printed: its code blocks are taken from README.md and run on three hosts.
 
+The steps that adopt an existing database are taken from docs/is-it-for-you.md, to which README links for them.
 Three copies of a project made by `startproject` stand for the hosts; only ports and node ids differ from the text.
 """
 
@@ -31,6 +32,7 @@ class Order(models.Model):
     placed_at = models.DateTimeField()
 """
 STOCK = "from shop.models import Item; Item.objects.create(pk=3, stock=10)"
+SETUP_PAGES = {"new": "README.md", "data": "docs/is-it-for-you.md"}
 
 
 def example(name):
@@ -43,11 +45,32 @@ def example(name):
 
 def steps(setup):
     """(node ids, arguments of manage.py) of each line of a setup path."""
-    text = (ROOT / "README.md").read_text()
+    text = (ROOT / SETUP_PAGES[setup]).read_text()
     (block,) = re.findall(rf"<!-- setup: {setup} -->\n```sh\n(.*?)```", text, re.DOTALL)
     lines = [re.fullmatch(r"python manage\.py (.*?) +# on (a|a, b and c)", line) for line in block.splitlines()]
     assert all(lines), block
     return [("abc" if "b" in line[2] else "a", line[1].split()) for line in lines]
+
+
+def transcript():
+    """(arguments of manage.py, lines of output) of each command in README's console block."""
+    text = (ROOT / "README.md").read_text()
+    (block,) = re.findall(r"<!-- example: cluster -->\n```console\n(.*?)```", text, re.DOTALL)
+    commands = [part.splitlines() for part in block.split("$ python manage.py ")[1:]]
+    return [(command.split(), output) for command, *output in commands]
+
+
+def without_election(output):
+    """Remove the leader and the term, which differ between runs."""
+    return re.sub(r"\w+ leads in term \d+", "a node leads", output)
+
+
+def start(hosts):
+    for host in hosts.values():
+        host.start()
+    for host in hosts.values():
+        wait_until(lambda host=host: "listening on" in host.output(), f"{host.node_id} runs")
+    wait_until(lambda: "leads in term" in hosts["a"].run("raft", "status").stdout, "a leader")
 
 
 @pytest.fixture
@@ -88,18 +111,37 @@ def test_the_example_of_the_readme_works_on_three_hosts_with_either_setup(setup,
     assert ("raft init --adopt" in checked.stdout) == (setup == "data")
     for node_ids, arguments in steps(setup):
         if arguments == ["raft", "run"]:
-            for host in hosts.values():
-                host.start()
-            for host in hosts.values():
-                wait_until(lambda host=host: "listening on" in host.output(), f"{host.node_id} runs")
-            wait_until(lambda: "leads in term" in a.run("raft", "status").stdout, "a leader")
+            start(hosts)
         else:
             assert node_ids == "a"
             a.manage(*arguments, answers="yes\n")
     if setup == "new":
         a.manage("shell", "-c", STOCK)
-    printed = b.manage("shell", "-c", example("use") + "\nprint('ordered', order.quantity)")
-    assert "only 8 left\nordered 2" in printed
+    called = b.run("shell", "-c", example("use"))
+    assert "# raises ValueError: only 8 left" in example("use")
+    assert called.stderr.endswith("ValueError: only 8 left\n"), called.stderr
+    order = "from shop.models import Order\nprint('ordered', Order.objects.get().quantity)"
+    assert "ordered 2" in b.manage("shell", "-c", order)
     look = "from shop.models import Item\nprint('left', Item.objects.get(pk=3).stock)"
     for host in hosts.values():
         wait_until(lambda host=host: "left 8" in host.manage("shell", "-c", look), "every host has applied it")
+
+
+def test_the_subcommands_print_what_the_readme_shows(hosts, tmp_path):
+    a = hosts["a"]
+    start(hosts)
+    (port,) = free_ports(1)
+    address = f"ws://127.0.0.1:{port}"
+    d = hosts["d"] = ProjectHost(tmp_path / "d", "d", "")
+    settings = (tmp_path / "a/project/settings.py").read_text()
+    settings += f"RAFTLOG.update(NODE_ID='d', ADDRESS={address!r})\n"
+    (tmp_path / "d/project/settings.py").write_text(settings)
+    d.start()
+    wait_until(lambda: "listening on" in d.output(), "d runs")
+    wait_until(lambda: "3 of 3 up" in a.run("raft", "status").stdout, "all members are up")
+    commands = transcript()
+    assert [arguments[1] for arguments, _ in commands] == ["status", "members", "add", "remove"]
+    for arguments, shown in commands:
+        printed = a.manage(*(argument.replace("ws://10.0.0.4:8000", address) for argument in arguments))
+        for line in shown:
+            assert without_election(line) in without_election(printed).splitlines()
