@@ -15,19 +15,24 @@ from typing import Any
 from django.test import SimpleTestCase, TestCase
 
 from raftlog.testing.cluster.cluster import Cluster
-from raftlog.testing.inline import Inline
+from raftlog.testing.inline import Inline, with_replicated
 
 
 class RaftInlineMixin:
     """Applies commands immediately in a TestCase or TransactionTestCase, including in setUpTestData().
 
-    List it before Django's class in the bases.
+    List it before Django's class in the bases. It adds the replicated alias to the class's `databases`.
 
     Attributes:
         raft_inline: The Inline shared by the tests of the class. It is reset before each test.
     """
 
     raft_inline: Inline
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        if issubclass(cls, SimpleTestCase):
+            cls.databases = with_replicated(cls.databases)  # type: ignore[assignment]
 
     @classmethod
     def setUpClass(cls) -> None:

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import datetime
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, nullcontext
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from django.db import connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.utils import DatabaseError
 
 from raftlog.client import effects
@@ -250,6 +250,13 @@ def _refuse_rows(execute: Callable[..., Any], sql: str, params: Any, many: bool,
     if sql.lstrip()[:7].upper().startswith(_CHANGES):
         raise NotReplicable("a hook or an effect cannot change rows, or hosts would differ: do it inside the command")
     return execute(sql, params, many, context)
+
+
+def with_replicated(databases: Iterable[str] | None) -> Iterable[str]:
+    """Add the replicated alias to a test's `databases`: aliases, "__all__", or None for the default database."""
+    if databases == "__all__":
+        return databases
+    return {*([DEFAULT_DB_ALIAS] if databases is None else databases), limits().alias}
 
 
 def make_failure(kind: type[Exception]) -> Exception:

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from raftlog.testing.cluster.cluster import Cluster
     from raftlog.testing.inline import Inline
 
+_DJANGO_DB_PARAMETERS = ("transaction", "reset_sequences", "databases", "serialized_rollback", "available_apps")
+
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "raft_cluster(nodes=3, **options): defaults for the raft_cluster fixture")
@@ -25,6 +27,22 @@ def pytest_configure(config: pytest.Config) -> None:
 
 class PytestDjango:
     """With pytest-django, the test database comes from its fixture `db`."""
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """Give the users of raft_inline the replicated database. Without a marker, they would only get `default`."""
+        from django.apps import apps
+
+        users = [item for item in items if "raft_inline" in getattr(item, "fixturenames", ())]
+        if not users or not apps.ready:
+            return
+        from raftlog.testing.inline import with_replicated
+
+        for item in users:
+            marker = item.get_closest_marker("django_db") or pytest.mark.django_db.mark
+            options = dict(zip(_DJANGO_DB_PARAMETERS, marker.args, strict=False)) | dict(marker.kwargs)
+            options["databases"] = with_replicated(options.get("databases"))
+            item.add_marker(pytest.mark.django_db(**options), append=False)
 
     @pytest.fixture
     def raft_test_database(self, db: None) -> None:
