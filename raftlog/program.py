@@ -19,6 +19,7 @@ from typing import Any, Final
 from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.management import get_commands
+from django.db import DEFAULT_DB_ALIAS
 
 from raftlog.exceptions import RaftlogError
 
@@ -39,6 +40,12 @@ def argv() -> list[str]:
 def name() -> str:
     """Return the program's name for messages. The environment variable RAFTLOG_PROGRAM overrides it."""
     return os.environ.get("RAFTLOG_PROGRAM") or _find()[0]
+
+
+def migrate_command(alias: str, *arguments: str) -> str:
+    """Return the command that migrates the database `alias`, for messages."""
+    options = [] if alias == DEFAULT_DB_ALIAS else [f"--database={alias}"]
+    return " ".join([DEFAULT, "migrate", *arguments, *options])
 
 
 def reword(text: str, escape: Callable[[str], str] = str) -> str:

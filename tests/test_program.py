@@ -51,3 +51,8 @@ def test_only_commands_are_reworded(monkeypatch):
         assert program.reword(text) == text
     monkeypatch.setenv("RAFTLOG_PROGRAM", "admin.py")
     assert program.reword("python manage.py raft run") == "python admin.py raft run"
+
+
+def test_the_advice_to_migrate_names_an_alias_other_than_default():
+    assert program.migrate_command("default", "shop") == "manage.py migrate shop"
+    assert program.migrate_command("replicated") == "manage.py migrate --database=replicated"

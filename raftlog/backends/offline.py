@@ -6,11 +6,14 @@ loads the applied migrations elsewhere, with a fresh read.
 
 from __future__ import annotations
 
+import contextlib
 import functools
+from typing import Any
 
 from django.core.management.base import BaseCommand
 from django.db.migrations.loader import MigrationLoader
 
+from raftlog.client.exceptions import DatabaseMissing
 from raftlog.runtime.staleness import local_reads
 
 
@@ -23,3 +26,12 @@ def let_checks_read_locally() -> None:
         (MigrationLoader, "check_consistent_history"),
     ):
         setattr(owner, name, local_reads()(getattr(owner, name)))
+    check_history = MigrationLoader.check_consistent_history
+
+    @functools.wraps(check_history)
+    def check_history_if_any(loader: MigrationLoader, connection: Any) -> None:
+        # A new project runs makemigrations before its first node, which creates the database.
+        with contextlib.suppress(DatabaseMissing):
+            check_history(loader, connection)
+
+    MigrationLoader.check_consistent_history = check_history_if_any  # type: ignore[method-assign,assignment]

@@ -15,7 +15,7 @@ from django.db import connections, router
 
 import raftlog
 from raftlog.exceptions import NotMigrated
-from raftlog.program import reword
+from raftlog.program import migrate_command, reword
 
 
 def require_app(package: str) -> None:
@@ -44,4 +44,5 @@ def _find_tables(label: str, alias: str, database: str) -> None:
         if wanted <= set(connections[alias].introspection.table_names()):
             return
     if missing := sorted(wanted - set(connections[alias].introspection.table_names())):
-        raise NotMigrated(reword(f"this host's database has no table {missing[0]}: run `manage.py migrate {label}`"))
+        advice = f"run `{migrate_command(alias, label)}`"
+        raise NotMigrated(reword(f"this host's database has no table {missing[0]}: {advice}"))

@@ -20,7 +20,7 @@ from raftlog.client.retry import retry
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.consensus.entries import HEADER_BYTES
-from raftlog.exceptions import ApplyStopped, NodeCannotApply, NotMigrated, RaftlogError
+from raftlog.exceptions import ApplyStopped, NodeCannotApply, RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.node.primary import PrimaryKeeper
 from raftlog.runtime import staleness
@@ -152,8 +152,5 @@ def _failure(connection: Any, command: Any, entry: Entry, error: BaseException) 
         text = f"entry {entry.index}, command {command.name!r}: {type(error).__name__}: {error}"
         raise ApplyStopped(f"{text}. Fix this on this host and restart the node") from error
     if isinstance(error, DatabaseError) and lacks_schema(error):
-        return NotMigrated(
-            f"the command {command.name!r} uses a table or column that is missing from the replicated database: "
-            f"{error}; run `manage.py migrate`"
-        )
+        return call.not_migrated(command, error)
     return error

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import msgspec
+from django.db import connections
 
 from raftlog.consensus.entries import (
     COMMAND,
@@ -28,7 +29,7 @@ from raftlog.state_machine.metadata.applied import Applied, write_applied
 from raftlog.state_machine.metadata.changes import EntryChanges, FeedWriter, Group
 from raftlog.state_machine.metadata.running_hash import Link
 from raftlog.state_machine.metadata.sessions import Result, Sessions
-from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.state_machine.port import BackendPort, Mode, RetryBatch
 from raftlog.state_machine.transactions.fingerprint import Unhashed
 
 logger = logging.getLogger("raftlog.apply")
@@ -139,3 +140,15 @@ def after_commit(
                 logger.exception("%s failed. Fix that code; the call will not be retried", what, extra=fields)
     finally:
         applying.command, applying.is_over = None, False
+    if effects:
+        _close_old_connections()
+
+
+def _close_old_connections() -> None:
+    """Treat the connections that project code has opened to other databases as Django does after a request.
+
+    This thread serves no requests, so it would otherwise keep using one after its server has restarted.
+    """
+    for connection in connections.all(initialized_only=True):
+        if not isinstance(connection, BackendPort) and not connection.in_atomic_block:  # a test's transaction is open
+            connection.close_if_unusable_or_obsolete()

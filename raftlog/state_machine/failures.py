@@ -22,8 +22,9 @@ from django.db import DatabaseError, DataError, IntegrityError, InterfaceError, 
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog import exceptions
+from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped, CommandFailed, NotLeader, NotMigrated, NotProposed, SessionExpired
-from raftlog.program import reword
+from raftlog.program import migrate_command, reword
 from raftlog.runtime.ports import REFUSED, Outcome
 
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
@@ -201,7 +202,9 @@ def decode_failure(result: bytes) -> Exception:
     kind = _declared.get(name) or known.get(name)
     if kind is None:
         return CommandFailed(name.removeprefix("builtins."), text)
-    return _make(kind, reword(text) if kind is NotMigrated else text)
+    if kind is NotMigrated:  # the advice depends on the caller's settings, so it is not part of the result
+        return NotMigrated(reword(f"{text}; run `{migrate_command(load_settings().database)}`"))
+    return _make(kind, text)
 
 
 def _make(kind: type[Exception], text: str) -> Exception:

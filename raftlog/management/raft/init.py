@@ -41,6 +41,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
+from raftlog.program import migrate_command
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
 
 # Tables that `migrate` populates in any database.
@@ -88,7 +89,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     if not found.tables:
         raise BackupError(
             f"DATABASES[{alias!r}] has no tables, so there is nothing to adopt. For a new project, start the nodes "
-            "with `manage.py raft run`, then run `manage.py migrate`."
+            f"with `manage.py raft run`, then run `{migrate_command(alias)}`."
         )
     name = connections[alias].settings_dict["NAME"]
     rows = describe_rows(len(found.tables), count_rows(alias, found.tables))

@@ -15,6 +15,7 @@ from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.commands import codec, idempotency
 from raftlog.state_machine.commands.codec import CommandBody
 from raftlog.state_machine.commands.context import CommandContext
+from raftlog.state_machine.commands.other_databases import other_databases_refused
 from raftlog.state_machine.commands.registry import CommandFunction, Registry
 from raftlog.state_machine.connection import ApplyConnection
 from raftlog.state_machine.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
@@ -61,7 +62,8 @@ def run(alias: str, command: CommandFunction, context: CommandContext, body: Com
         recorded = idempotency.find(alias, keyed, context.log_time)
         if recorded is not None and not recorded.has_expired:
             return Result(APPLIED, recorded.at, recorded.result)
-    value = command.function(context, **body.arguments)
+    with other_databases_refused(alias):
+        value = command.function(context, **body.arguments)
     try:
         encoded = codec.encode(value)
     except codec.CannotEncode as error:
@@ -104,9 +106,13 @@ def judge(
     if at_fault is Blame.NODE:
         raise ApplyStopped(f"entry {entry.index}, {text}. Fix this on this host and restart the node") from error
     if failure is not None and lacks_schema(failure):  # the migration is a later entry, so apply cannot wait for it
-        error = NotMigrated(
-            f"the command {command.name!r} uses a table or column that is missing from the replicated database: "
-            f"{failure}; run `manage.py migrate`"
-        )
+        error = not_migrated(command, failure)
     cause = Unexplained("", None, text, is_refusal=True) if at_fault is Blame.UNCERTAIN else None
     return Result(FAILED, entry.index, encode_failure(error, command.raises)), cause
+
+
+def not_migrated(command: CommandFunction, error: BaseException) -> NotMigrated:
+    """Return the failure of a command whose statement has raised `error` for lack of a table or column."""
+    return NotMigrated(
+        f"the command {command.name!r} uses a table or column that is missing from the replicated database: {error}"
+    )

@@ -12,6 +12,7 @@ from django.db import connections, models, router, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.exceptions import ApplyStopped
+from raftlog.program import migrate_command
 from raftlog.state_machine import features
 from raftlog.state_machine.metadata.applied import DIALECTS, ROW, SCHEMA_VERSION
 from raftlog.state_machine.metadata.sessions import SESSION_TABLES
@@ -123,7 +124,8 @@ def require_table(model: type[models.Model], what: str, alias: str = "") -> None
     """
     connection = connections[alias or router.db_for_write(model)]
     if not has_table(connection, model._meta.db_table):
-        raise LookupError(f"there is no table for {what} in the replicated database: run `manage.py migrate`")
+        advice = f"run `{migrate_command(connection.alias)}`"
+        raise LookupError(f"there is no table for {what} in the replicated database: {advice}")
 
 
 def read_diverged(connection: BaseDatabaseWrapper) -> str:
