@@ -13,6 +13,7 @@ import pytest
 
 import raftlog
 from tests import services
+from tests.processes.test_replicated_app import tutorial_followed
 from tests.processes.tutorial import DATABASE_PREFIX, NODES, ROOT, Tutorial
 from tests.waiting import wait_until
 
@@ -65,11 +66,11 @@ def package_files():
     return set(run("git", "ls-tree", "-r", "--name-only", "HEAD", "raftlog", cwd=ROOT).splitlines())
 
 
-def install(requirement, directory):
-    """Return the interpreter of a new environment that has only this requirement."""
+def install(requirement, directory, *others):
+    """Return the interpreter of a new environment that has only these requirements."""
     run(sys.executable, "-m", "venv", "--without-pip", directory, cwd=directory)
     python = directory / "bin/python"
-    run(sys.executable, "-m", "pip", "--python", python, "install", "-q", requirement, cwd=directory)
+    run(sys.executable, "-m", "pip", "--python", python, "install", "-q", requirement, *others, cwd=directory)
     return python
 
 
@@ -149,3 +150,9 @@ def test_the_tutorial_ends_with_a_site_that_survives_its_leader(tmp_path, engine
         tutorial.start(leader)
         wait_until(lambda: tutorial.output(leader).count("listening on") == 2, "the old leader runs again")
         assert tutorial.manage(leader, "shell", "-v", "0", "-c", PRODUCTS).endswith(f"{products}\n")
+
+
+def test_a_project_adds_replicated_state_beside_a_shared_postgresql_database(wheel, tmp_path, tmp_path_factory):
+    python = install(wheel, tmp_path_factory.mktemp("venv"), "pytest-django", "psycopg[binary]")
+    with tutorial_followed(tmp_path, "postgresql", python=python) as tutorial:
+        assert "site-packages" in tutorial.manage("a", "shell", "-c", "import raftlog; print(raftlog.__file__)")

@@ -27,6 +27,7 @@ from tests.waiting import wait_until
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/.]+))? -->\n```\w+\n(.*?)```", re.DOTALL)
 NODES = "abc"
+PORTS = {"a": "8001", "b": "8002", "c": "8003", "d": "8004"}  # as on the pages, which may add d later
 DATABASE_PREFIX = f"raftlog_test_{os.getpid()}_mysite_"
 # Sections of docs/tutorial.md that belong to one setup path only.
 SETUP_PATHS = {
@@ -56,7 +57,7 @@ class Tutorial:
             postgresql: libpq's environment variables, to follow the sections on PostgreSQL.
         """
         self.directory, self.python = directory, str(python or sys.executable)
-        self.ports = dict(zip(NODES, free_ports(len(NODES)), strict=True))
+        self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
         self.nodes: dict[str, subprocess.Popen] = {}  # node id -> its newest process
         self.commands: dict[str, str] = {}  # node id -> the page's line that starts it
         self.printed: list[str] = []  # the output of each block of commands
@@ -67,9 +68,9 @@ class Tutorial:
         text = (ROOT / page).read_text().replace("mysite_", DATABASE_PREFIX)
         if postgresql is None:
             text = re.sub(r"^### [^\n]*PostgreSQL.*?(?=^## )", "", text, flags=re.DOTALL | re.MULTILINE)
-        for number, port in zip(("8001", "8002", "8003"), self.ports.values(), strict=True):
-            assert number in text
-            text = text.replace(number, str(port))
+        assert all(PORTS[node_id] in text for node_id in NODES)
+        node_ids = {number: node_id for node_id, number in PORTS.items()}
+        text = re.sub("|".join(node_ids), lambda found: str(self.ports[node_ids[found[0]]]), text)
         for title in (title for name, titles in SETUP_PATHS.items() if name != setup for title in titles):
             text = re.sub(rf"^## {re.escape(title)}\n.*?(?=^## )", "", text, flags=re.DOTALL | re.MULTILINE)
         self.blocks = BLOCK.findall(text)
@@ -82,6 +83,7 @@ class Tutorial:
             "python": self.python,
             "django-admin": f"{self.python} -m django",
             "wagtail": f"{self.python} -m wagtail.bin.wagtail",
+            "pytest": f"{self.python} -m pytest",
             "pip": "true",  # the test has installed it
         }
         for name, command in commands.items():
@@ -115,13 +117,13 @@ class Tutorial:
 
     def _run(self, _: str, text: str) -> None:
         self._looked = None
-        self.printed.append(self._bash(text))
+        self.printed.append(self.bash(text))
 
     def _look(self, _: str, text: str) -> None:
         self._looked = text
         self.printed.append("")
 
-    def _bash(self, text: str) -> str:
+    def bash(self, text: str) -> str:
         where = self.project if self.project.exists() else self.directory
         return self._check(["bash", "-euo", "pipefail", "-c", text], where)
 
@@ -143,8 +145,9 @@ class Tutorial:
 
         wait_until(printed, f"it prints\n{text}")
 
-    def _kill(self, node_id: str, _: str) -> None:
-        self.kill(node_id)
+    def _kill(self, node_id: str, text: str) -> None:
+        self.nodes[node_id].send_signal(signal.SIGQUIT if text.strip() == "Ctrl-\\" else signal.SIGKILL)
+        self.nodes[node_id].wait(20)
 
     def _start(self, node_id: str, _: str) -> None:
         self.start(node_id)
@@ -169,6 +172,11 @@ class Tutorial:
         for node_id in NODES:
             wait_until(lambda node_id=node_id: "listening on" in self.output(node_id), f"{node_id} runs")
         wait_until(self._has_leader, "a leader")
+
+    def _terminal(self, node_id: str, text: str) -> None:
+        self.commands[node_id] = text
+        self.start(node_id)
+        wait_until(lambda: "listening on" in self.output(node_id), f"{node_id} runs")
 
     def _shell(self, node_id: str, text: str) -> None:
         self.printed.append(self.manage(node_id, "shell", "-v", "0", "-c", text))
