@@ -1,13 +1,9 @@
-"""Fetches and parses PostgreSQL's isolation specs. None of their text is kept in this repository."""
+"""Parses PostgreSQL's isolation specs. None of their text is kept in this repository."""
 
 import random
 import re
-import subprocess
-import tarfile
 from dataclasses import dataclass, field
-from pathlib import Path
 
-PACKAGE = "postgresql-15"
 SPEC_TOKEN = re.compile(r'\s+|#[^\n]*|(\{.*?\}|"(?:[^"]|"")*"|\w+|[(),*])', re.S)
 SQL_TOKEN = re.compile(r"""--[^\n]*|/\*.*?\*/|(\$\w*\$).*?\1|'[^']*'|"[^"]*"|\w+|\S""", re.S)
 CONTROL = re.compile(r"(BEGIN|START|COMMIT|END|ABORT|ROLLBACK|PREPARE\s+TRANSACTION)\b", re.I)
@@ -80,27 +76,3 @@ def statements(sql):
 def texts(sql):
     parts = statements(sql)
     return parts if any(CONTROL.match(part) for part in parts) else [sql] if parts else []
-
-
-def fetch(directory):
-    """Download Debian's source package, and return the directory of its specs. The system's lists stay as they are."""
-    for name in ("sources", "lists/partial", "specs"):
-        (directory / name).mkdir(parents=True)
-    for path in [*Path("/etc/apt").glob("sources.list"), *Path("/etc/apt/sources.list.d").glob("debian.*")]:
-        text = re.sub(r"^(Types: )?deb(?= |$)", r"\1deb-src", path.read_text(), flags=re.MULTILINE)
-        (directory / "sources" / path.name).write_text(text)
-    places = {"Etc::SourceList": "none", "Etc::SourceParts": "sources", "State::Lists": "lists", "Cache": ""}
-    options = [f"-oDir::{name}={directory / place}" for name, place in places.items()]
-    subprocess.run(["apt-get", "-qq", *options, "update"], check=True)
-    listed = subprocess.check_output(["apt-cache", *options, "showsrc", PACKAGE], text=True)
-    for version in re.findall(r"^Version: (.*)", listed, re.MULTILINE):  # a mirror may lack some
-        command = ["apt-get", "-qq", *options, "source", "--download-only", f"{PACKAGE}={version}"]
-        if subprocess.run(command, cwd=directory, check=False).returncode == 0:
-            break
-    else:
-        raise SystemExit(f"apt-get source {PACKAGE} failed. Give the directory of the specs with --specs")
-    with tarfile.open(next(directory.glob("*.orig.tar.bz2")), "r|bz2") as archive:
-        for member in archive:
-            if "/src/test/isolation/specs/" in member.name and member.isfile():
-                (directory / "specs" / Path(member.name).name).write_bytes(archive.extractfile(member).read())
-    return directory / "specs"
