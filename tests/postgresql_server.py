@@ -45,8 +45,8 @@ class PostgresqlServer:
     """A running server with the superuser `postgres`, who needs no password. It ends with the thread that starts it."""
 
     def __init__(self, log_file: Path | None = None, **settings: Any) -> None:
-        """`settings` go into postgresql.conf, and override SETTINGS."""
-        self._programs = Path(services.program(services.PACKAGES["postgresql"])).parent
+        """`settings` go into postgresql.conf, and override SETTINGS. PGBIN may name the directory of the programs."""
+        self._programs = Path(os.environ.get("PGBIN") or Path(services.program(services.PACKAGES["postgresql"])).parent)
         self._owner: dict[str, Any] = {}
         if os.getuid() == 0:  # PostgreSQL refuses to run as root
             owner = pwd.getpwnam("postgres")

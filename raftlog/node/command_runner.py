@@ -126,7 +126,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
             with connection.wrap_database_errors, interceptor.request():
                 schema = interceptor.local.schema
                 tables = ", ".join(map(schema.sql_name, schema.table_names())) if locks_tables else ""
-                interceptor.ensure_open(writes=True, modes="ISOLATION LEVEL REPEATABLE READ")
+                interceptor.ensure_open(writes=True, modes="ISOLATION LEVEL REPEATABLE READ, READ WRITE")
                 if interceptor.unblocker is not None:
                     interceptor.unblocker.begun()
                 if tables:

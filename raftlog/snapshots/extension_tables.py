@@ -30,8 +30,8 @@ SELECT concat(CASE WHEN nspname !~ '^pg_' THEN format('CREATE SCHEMA IF NOT EXIS
     format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %I;', extname, nspname))
 FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace ORDER BY e.oid"""
 # The tables may have triggers already, and may refer to each other.
-_WITHOUT_TRIGGERS: Final = "SET session_replication_role = replica; SET raftlog.rows = '-';\n"
-_WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.rows;\n"
+_WITHOUT_TRIGGERS: Final = "SET session_replication_role = replica; SET raftlog.capture = off;\n"
+_WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\n"
 
 
 def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str]:

@@ -96,15 +96,16 @@ WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.sch
 # The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
 _PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
     IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
-    IF to_regprocedure('raftlog.count_down()') IS NULL THEN
-        CREATE FUNCTION raftlog.count_down() RETURNS boolean LANGUAGE sql AS 'SELECT true';
+    IF to_regproc('raftlog.capture_row') IS NULL THEN
+        CREATE FUNCTION raftlog.capture_row(kind text, relation oid, before anyelement, after anyelement, path name[])
+        RETURNS boolean LANGUAGE sql AS 'SELECT true';
     END IF;
     CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
     IF to_regprocedure('raftlog.pg_notify(text, text)') IS NULL THEN
         CREATE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE sql
         AS 'SELECT pg_catalog.pg_notify($1, $2)';
     END IF;
-    FOREACH name IN ARRAY ARRAY['raftlog.capture()', 'raftlog.capture_truncate()', 'raftlog.watch()'] LOOP
+    FOREACH name IN ARRAY ARRAY['raftlog.no_op()', 'raftlog.capture_truncate()'] LOOP
         IF to_regprocedure(name) IS NULL THEN
             EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,
                            'BEGIN RAISE ''this database was restored by raftlog: start its node first''; END');

@@ -52,7 +52,7 @@ def item(cluster):
     one.run("UPDATE item SET name = 'z' WHERE id = 1")
     if cluster.vendor == "postgresql":
         other.catch_up()
-        other.replica.connection.execute("SELECT set_config('raftlog.rows', '-', false)")
+        other.replica.connection.execute("SELECT set_config('raftlog.capture', 'off', false)")
         other.replica.connection.execute("UPDATE item SET name = name WHERE id = 2")
     yield
     for table in ("item", "copied", "made", "selected"):

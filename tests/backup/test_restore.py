@@ -156,7 +156,7 @@ def test_a_restored_database_that_was_edited_is_not_a_leftover(backup, settings)
                 raw.executescript("UPDATE warehouse_item SET stock = 77")
         else:
             with postgresql.connect(connection.settings_dict) as raw:
-                raw.execute("SET session_replication_role = replica; UPDATE warehouse_item SET stock = 77")
+                raw.execute("SET raftlog.capture = off; UPDATE warehouse_item SET stock = 77")
         with pytest.raises(CommandError, match="pass --replace"):
             call_command(*arguments)
         with pytest.raises(CommandError, match="pass --move-aside 1"):

@@ -91,11 +91,13 @@ def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path, server)
         assert "total 2000 40" in run(cluster[leader], 3)
         statuses = cluster.statuses().values()
         assert [(status["divergence"], status["warnings"]) for status in statuses] == [(None, [])] * 3
-        # A superuser who switches the triggers off is found all the same.
+        # An owner who switches the capture off on purpose is found by the next scan, with which a node starts.
         victim = cluster.wait_for_leader(timeout=60)
         with connect({**server[0], "NAME": f"{server[1]}_{victim}"}) as raw:
-            raw.execute("SET session_replication_role = replica")
+            raw.execute("SET raftlog.capture = off")
             raw.execute("UPDATE bank_account SET balance = balance + 1 WHERE name = 'x'")
+        cluster[victim].stop()
+        cluster[victim].start()
         cluster.wait_for(lambda said: bool(said[victim] and said[victim]["divergence"]), 60, "it says that it differs")
         found = cluster[victim].status(timeout=10)["divergence"]
         assert (found["cause"], found["tables"]) == ("not by an entry", ["bank_account"])

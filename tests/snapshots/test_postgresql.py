@@ -305,7 +305,7 @@ def test_the_digest_names_computed_values_and_materialized_views_that_differ(dat
     with postgresql.connect(database.connection.settings_dict) as raw:
         raw.execute(
             """CREATE OR REPLACE FUNCTION flat(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT $1';
-            SET session_replication_role = replica; UPDATE place SET name = name WHERE id = 2;
+            SET raftlog.capture = off; UPDATE place SET name = name WHERE id = 2;
             SET application_name = 'later'; REFRESH MATERIALIZED VIEW CONCURRENTLY mark"""
         )
     found = compared(a, b, Member("c", database.connection, request))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -26,10 +26,11 @@ from raftlog.backends.conditions import Equal, analyse
 from raftlog.backends.postgresql import upkeep
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
-from raftlog.backends.postgresql.pooling import read_only
+from raftlog.backends.postgresql.capture.triggers import MANY_ROWS, NOT_CAPTURING
+from raftlog.backends.postgresql.read_only import read_only_block, send_read_only
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
-from raftlog.backends.postgresql.schema.setup import EFFECTS_OF_CODE, MANY_ROWS, NOT_CAPTURING
+from raftlog.backends.postgresql.schema.setup import EFFECTS_OF_CODE
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.replayable import as_replay
@@ -63,10 +64,12 @@ part AS (SELECT namespace = pg_my_temp_schema() AS is_own, version::text::bigint
 SELECT (SELECT ROW(count(*), sum(version))::text FROM part WHERE is_own),
     (SELECT ROW(count(*), sum(version))::text FROM part WHERE NOT is_own),
     ARRAY(SELECT relname::text FROM pg_class WHERE relnamespace = pg_my_temp_schema())"""
-# Whether a snapshot or a policy may hide rows from the capture trigger. TRUNCATE removes those too.
+# Whether TRUNCATE may remove rows that its capture trigger does not see: those that a snapshot or a policy hides, and
+# those that a later BEFORE TRUNCATE trigger writes.
 _HIDES_ROWS: Final = """
 SELECT current_setting('transaction_isolation') !~ '^read '
-    OR EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND row_security_active(oid))"""
+    OR EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND row_security_active(oid))
+    OR EXISTS (SELECT FROM pg_trigger WHERE tgtype & 34 = 34 AND tgname <> 'raftlog_truncate')"""
 # How long a large statement waits for its tables, in ms. It gives up before PostgreSQL would look for a deadlock,
 # unless only a vacuum is in the way, because that look is also what interrupts autovacuum.
 _LOCK_TIMEOUT: Final = """
@@ -184,6 +187,8 @@ class StatementInterceptor(Transaction):
             return self.router.last if self.router.is_pinned else self.local
         if self.router.is_pinned or info.needs_primary:
             return None
+        if info.names_read_only and info.word != "SHOW":  # it would see the mode of raftlog's own transaction
+            return None
         if info.sets_context and info.calls == {"set_config"}:  # Django's first statement needs no leader
             return self.local
         self.wait_until_fresh()
@@ -194,10 +199,15 @@ class StatementInterceptor(Transaction):
         info = call.info
         self.router.use(session)
         try:
-            with (
-                read_only(session.cursor) if info.kind is StatementKind.READ and info.word != "LOCK" else nullcontext()
-            ):
+            if info.kind is not StatementKind.READ or info.word in ("LOCK", "SHOW"):
                 self._send_call(session, call)
+            elif call.is_many or not info.word:  # it has several results, or none
+                with read_only_block(session):
+                    self._send_call(session, call)
+            else:
+                send_read_only(
+                    session, call.cursor, call.sql, lambda sql: self._send_call(session, call._replace(sql=sql))
+                )
         except errors.ReadOnlySqlTransaction:  # it reaches a function that writes
             self.alone(partial(self._inside, call._replace(info=replace(info, kind=StatementKind.CODE))))
         if info.sets_context:
@@ -206,7 +216,7 @@ class StatementInterceptor(Transaction):
     def _settings_changed(self, session: Session, info: StatementInfo) -> None:
         self.router.settings_changed(session)
         if info.word in ("RESET", "DISCARD"):
-            session.keep_read_only()
+            session.keep_alive()
             session.note_state()
 
     # Inside a transaction
@@ -224,6 +234,12 @@ class StatementInterceptor(Transaction):
         elif info.word in ("LISTEN", "UNLISTEN"):
             self.listens.append(("", self._merged(call.sql, call.parameters)))
             self._send_call(self.session, call._replace(sql=_NO_RESULT, parameters=None))
+        elif info.word == "RESET" and "all" in info.words:
+            self._note(info)
+            with self.session.capture.preserved():
+                self._send_call(self.session, call)
+        elif info.names_read_only and info.sets_context and self.may_write:
+            self._make_read_only(call)
         elif self._note(info):
             self._run_code(call)
         elif info.kind is StatementKind.SCHEMA or (
@@ -234,6 +250,16 @@ class StatementInterceptor(Transaction):
             self._send_call(self.session, call)
         if any("advisory" in name for name in info.calls):  # it guards things outside the database
             self.router.confirm(0.0)
+
+    def _make_read_only(self, call: Call) -> None:
+        """The commit must write its marker. Releasing a savepoint is the only way back to read-write mode."""
+        self.execute_internally("SAVEPOINT raftlog_read_only")
+        self.listens.append(("raftlog_read_only", ""))
+        self.may_be_read_only = True
+        if self._note(call.info):
+            self._run_code(call)
+        else:
+            self._send_call(self.session, call)
 
     def _note(self, info: StatementInfo) -> bool:
         """Note what a statement may do. Returns whether it may run the project's functions or triggers."""
@@ -378,7 +404,7 @@ class StatementInterceptor(Transaction):
         with self.request():
             if is_alone and info.kind is StatementKind.READ and self._outside(info):
                 cursor.use_session(self.router.use(self.local))
-                with read_only(self.local.cursor):
+                with read_only_block(self.local):
                     yield
                 return
             self.raise_if_dead()
@@ -505,11 +531,5 @@ class StatementInterceptor(Transaction):
         if not (renaming := index.renaming(self.router.use(self.local).cursor)):
             return False
         self._run_as_schema(call, renaming)
-        session = self.router.last
-        session.run("SET default_transaction_read_only = off")
-        try:
-            session.run(index.removal)
-        finally:
-            if not session.connection.closed:
-                session.keep_read_only()
+        self.router.last.run(index.removal)
         return True

@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import re
 import threading
-from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -17,7 +16,6 @@ import psycopg
 from django.db import connections
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from raftlog.backends.postgresql.schema.setup import transaction_block
 from raftlog.conf import Problem, SettingsError, load_settings
 
 NEEDS_DIRECT: Final = (
@@ -74,8 +72,3 @@ def is_node_thread() -> bool:
 
 def has_pooler(connection: psycopg.Connection[Any]) -> bool:
     return bool(getattr(connection, "has_pooler", False))
-
-
-def read_only(cursor: psycopg.Cursor[Any]) -> AbstractContextManager[None]:
-    """Keep a statement in autocommit mode from writing. Without a pooler, the session's default does that."""
-    return transaction_block(cursor, "BEGIN READ ONLY") if has_pooler(cursor.connection) else nullcontext()

@@ -14,9 +14,9 @@ from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.versions import Versions
-from raftlog.backends.postgresql.capture.row_text import Image, fields
+from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields
 from raftlog.backends.postgresql.locks.gate import begin_consistent
-from raftlog.backends.postgresql.schema.setup import CANONICAL, own_schema
+from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql

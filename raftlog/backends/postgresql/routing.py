@@ -15,7 +15,6 @@ from psycopg.errors import Diagnostic
 from raftlog.backends.postgresql import sessions
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.locks import gate
-from raftlog.backends.postgresql.schema.setup import CAPTURED
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.client.transaction_log import TransactionLog
@@ -109,7 +108,7 @@ class Router:
     @forks.using_node  # uWSGI's master would stop its node again before that has chosen a primary
     def begin(self, modes: str) -> Begun:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
-        begin = f"BEGIN READ WRITE {modes}; {START}"
+        begin = f"BEGIN {modes}; {START}"
         if self.log.is_inline:  # a test database
             return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0)}; {begin}")[0][0])
         primary, index = _primaries.get(self.local.database), self._read_index()
@@ -207,7 +206,7 @@ class Router:
         self._remote = self.last = remote
         differs = any(
             here.pgconn.parameter_status(name) != there.pgconn.parameter_status(name)
-            for name in (b"TimeZone", b"client_encoding")
+            for name in (b"TimeZone", b"client_encoding", b"default_transaction_read_only")
         )
         self._is_copied = not (differs or remote.has_settings or self.local.has_settings)
 
@@ -222,5 +221,5 @@ class Router:
         remote.connection.close()
 
     def _forward_notice(self, notice: Diagnostic) -> None:
-        for handler in self.local.connection._notice_handlers if notice.sqlstate != CAPTURED else ():
+        for handler in self.local.connection._notice_handlers:
             handler(notice)

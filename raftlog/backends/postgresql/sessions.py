@@ -16,7 +16,7 @@ from math import inf
 from typing import Any, Final
 
 import psycopg
-from psycopg import errors
+from psycopg import errors, waiting
 from psycopg.adapt import AdaptersMap
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
@@ -24,7 +24,7 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
-from raftlog.backends.postgresql.schema.setup import READ_ONLY, start_session
+from raftlog.backends.postgresql.schema.setup import start_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.runtime import clock, forks
@@ -57,10 +57,26 @@ class WatchedConnection(psycopg.Connection[Any]):
     watch: Callable[[], None] | None = None
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
+        if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
+            gen = self._reading(gen)
         if self.watch is None:
             return super().wait(gen, *arguments, **keywords)
         with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid)):
             return super().wait(self._watched(gen, self.watch), *arguments, **keywords)
+
+    def _reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+        """Read while waiting to write. During COPY FROM, the server stops reading until its captured rows are read."""
+        ready = None
+        while True:
+            try:
+                wanted = gen.send(ready)
+            except StopIteration as end:
+                return end.value
+            ready = yield wanted | waiting.Wait.R
+            if wanted == waiting.Wait.W and ready & waiting.Ready.R:
+                self.pgconn.consume_input()
+                self.pgconn.is_busy()  # calls the notice handler
+                ready &= waiting.Ready.W
 
     def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
         due, ready = clock.monotonic() + WATCH_INTERVAL, None
@@ -113,12 +129,12 @@ class Session:
     def copy_settings(self, source: Session, names: Iterable[str]) -> None:
         settings.copy_session(source.cursor, self.cursor, names)
         self.has_settings = True
-        self.keep_read_only()
+        self.keep_alive()
 
-    def keep_read_only(self) -> None:
-        """Restore raftlog's own settings after a RESET."""
-        if not self.connection.has_pooler:
-            self.run(READ_ONLY if self.key is None else f"{READ_ONLY}; {KEEP_ALIVE}")
+    def keep_alive(self) -> None:
+        """Restore the keepalive settings of a session on another host, after a RESET."""
+        if self.key is not None and not self.connection.has_pooler:
+            self.run(KEEP_ALIVE)
 
     # The catalog
 

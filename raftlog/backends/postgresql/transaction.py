@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psycopg
@@ -22,7 +22,6 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.sql import quote
 
 from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
-from raftlog.backends.postgresql.capture.changes import ROWS
 from raftlog.backends.postgresql.locks import gate
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
@@ -63,11 +62,13 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes each time
-# Runs the deferred constraints and triggers, as COMMIT would, and returns the arguments of _write_set().
-_COLLECT: Final = (
-    f"SET CONSTRAINTS ALL IMMEDIATE; SET LOCAL statement_timeout = 0; {ROWS}, raftlog.used_sequences(), "
-    "raftlog.schema_version(), current_setting('transaction_isolation'), current_setting('transaction_read_only')"
-)
+# Runs the deferred constraints and triggers, as COMMIT would, and returns a FinalState.
+_COLLECT: Final = """
+SET CONSTRAINTS ALL IMMEDIATE;
+SET LOCAL statement_timeout = 0;
+SELECT current_setting('raftlog.capture'), sequences, counts, raftlog.schema_version(),
+    current_setting('transaction_isolation'), current_setting('transaction_read_only')::boolean
+FROM raftlog.transaction_effects()"""
 _PREPARE: Final = "SET LOCAL role = none; PREPARE TRANSACTION {}"
 # COMMIT runs the rest of each held cursor's query, when it is too late to capture what that writes.
 _COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
@@ -92,6 +93,26 @@ _NOTIFIED: Final = (
     "the transaction was rolled back, because it has a NOTIFY or LISTEN in code that raftlog cannot rewrite, which "
     "would not reach all hosts. Call pg_notify() from a SQL or PL/pgSQL function that this role owns instead"
 )
+_MADE_READ_ONLY: Final = (
+    "the transaction was rolled back, because a function has made it read-only after it had written, so raftlog cannot "
+    "record its commit. Run SET TRANSACTION READ ONLY as a statement of its own"
+)
+
+
+class FinalState(NamedTuple):
+    """What the server reports about a transaction that is about to commit."""
+
+    top: str  # of the stack of captured changes
+    sequences: str | None  # this and `counts` are described in capture/effects.py
+    counts: str | None
+    schema_version: int | None
+    isolation: str
+    is_read_only: bool
+
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether all of its statements see one snapshot."""
+        return not self.isolation.startswith("read ")
 
 
 class Transaction(BaseTransaction):
@@ -114,13 +135,14 @@ class Transaction(BaseTransaction):
         self._begun = Begun(self.local, 0, 0, None, can_prepare=False)
         self._is_proposed = self._is_applied = False  # whether its entry was sent, and this host has applied it
         self._activity: Wait | None = None  # tells those who wait for its locks whose they are
-        self._gid = ""  # once the commit has inserted its marker
+        self._gid = ""  # once the commit has inserted its marker, or has prepared it
         self.session: Session = self.local  # where statements run
         self.altered: Altering | None = None  # from the first schema statement on
         self.command: CommandResult | None = None  # the queued command that it runs
         self.listens: list[tuple[str, str]] = []  # its savepoints as (name, ""), and its LISTENs as ("", SQL)
         # What its statements may have done, beside what is captured.
         self.may_write = self.ran_code = self.may_pin = self.sets_context = self.prevents_prepare = False
+        self.may_be_read_only = False  # whether it may have become read-only after it had written
         self.has_advisory_lock = False  # of those that end with the transaction
 
     @cached_property
@@ -184,7 +206,9 @@ class Transaction(BaseTransaction):
     def _begin(self, chosen: str, *, writes: bool) -> Begun:
         level = self.connection.isolation_level if self.manual else None  # as in psycopg
         name = "READ COMMITTED" if self._has_editor else level and level.name.replace("_", " ")
-        modes = " ".join([f"ISOLATION LEVEL {name}" if name else "", "READ ONLY" * bool(self.connection.read_only)])
+        modes = f"ISOLATION LEVEL {name}" if name else ""
+        if self.manual and self.connection.read_only is not None:
+            modes += " READ ONLY" if self.connection.read_only else " READ WRITE"
         modes = f"{modes} {chosen}"
         try:
             return self.router.begin(modes)
@@ -248,6 +272,8 @@ class Transaction(BaseTransaction):
                 raise NotReplicable(_NOTIFIED) from error
             if error.diag.source_function == "CheckForSessionAndXactLocks":
                 raise NotReplicable(_LOCKED_TWICE) from error
+            if isinstance(error, errors.ReadOnlySqlTransaction) and "raftlog.mark(" in (error.diag.context or ""):
+                raise NotReplicable(_MADE_READ_ONLY) from error
             if isinstance(error, errors.ReadOnlySqlTransaction) and self.prevents_prepare:
                 raise NotReplicable(_HELD_CURSOR_WRITES) from error
             if error.sqlstate == gate.BEHIND:
@@ -263,32 +289,69 @@ class Transaction(BaseTransaction):
             return
         can_prepare = self._can_prepare()
         gid = f"raftlog-{session.pid}-{os.urandom(8).hex()}{'' if can_prepare else gate.UNPREPARED}"
-        if can_prepare and capture.has_changes and capture.is_small and self.altered is None:
-            state = session.run(f"{_COLLECT}; {self._marking(gid)}")[0][0]  # the usual case takes one round trip
+        if can_prepare and capture.has_writes and capture.is_small and not (self.altered or self.may_be_read_only):
+            final = FinalState(*session.run(f"{_COLLECT}; {self._marking(gid)}")[0][0])  # the usual, one round trip
             self._gid = gid
         else:
-            state = session.run(_COLLECT)[0][0]
-        rows, chunk, sequences, schema_version, isolation, read_only = state
-        if not (capture.has_changes or self.command or (sequences and read_only == "off")):
-            self._commit_unchanged(gid if can_prepare and self.ran_code else "")
-            return
-        if not can_prepare:
-            self._check_unprepared(isolation)
-        has_snapshot = not isolation.startswith("read ")
-        if self.altered is None:
-            if has_snapshot and schema_version is None and not self._gid:
-                raise retry_error("the schema has changed since the transaction took its snapshot")
-            session.see(schema_version)
+            final = self._collect()
         try:
-            write_set = self._write_set(gid, rows, chunk, sequences, has_snapshot=has_snapshot)
-            with self._listening(), self._in_order():
-                if (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
-                    raise self._refused(apply_result)
+            capture.verify(final.top)
+            if capture.has_writes or self.command:
+                self._commit_writes(gid, final, can_prepare=can_prepare)
+            elif capture.has_changes or (final.sequences and not final.is_read_only):
+                self._commit_without_writes(gid if can_prepare else "", final)
+            else:
+                self._commit_unchanged(gid if can_prepare and self.ran_code else "")
         except BaseException as error:
             if not self._is_proposed or isinstance(error, TransactionConflict | TransactionNotProposed):
-                self._roll_back_marked()  # otherwise the entry may be in the log
+                self._roll_back_prepared()  # otherwise the entry may be in the log
             raise
+
+    def _collect(self) -> FinalState:
+        final = FinalState(*self.session.run(_COLLECT)[0][0])
+        savepoints = [name for name, _ in reversed(self.listens) if name]
+        if final.is_read_only and self.may_be_read_only and savepoints:
+            releases = "".join(f"RELEASE {name}; " for name in savepoints)  # each restores the mode from before it
+            final = FinalState(*self.session.run(releases + _COLLECT)[0][0])
+        return final
+
+    def _commit_writes(self, gid: str, final: FinalState, *, can_prepare: bool) -> None:
+        """The primary's node commits the transaction, when it applies its entry."""
+        if not can_prepare:
+            self._check_unprepared(final.isolation)
+        if self.altered is None:
+            if final.has_snapshot and final.schema_version is None and not self._gid:
+                raise retry_error("the schema has changed since the transaction took its snapshot")
+            self.session.see(final.schema_version)
+        self._propose(self._write_set(gid, final))
         self._await_primary()
+
+    def _commit_without_writes(self, gid: str, final: FinalState) -> None:
+        """Commit a transaction that has only notified or used sequences. `gid` is "" if it cannot be prepared.
+
+        It may be read-only, or belong to a role that can only read, so it has no marker. Its entry is complete without
+        it, so this connection commits it afterwards. Until then its locks keep the notifications in order.
+        """
+        write_set = self._write_set("", final)
+        if gid:
+            self.session.run(_PREPARE.format(quote(gid)))
+            self._gid = gid
+        else:
+            self._check_unprepared(final.isolation)
+        try:
+            self._propose(write_set)
+        finally:
+            self._is_proposed = False  # whatever becomes of the entry, the transaction may be rolled back
+        if gid:
+            with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # its entry has taken effect anyway
+                self._finish_prepared("COMMIT")
+        elif self.session.status is not TransactionStatus.IDLE:  # a test database has committed it already
+            self.session.run(_COMMIT)
+
+    def _propose(self, write_set: WriteSet) -> None:
+        with self._listening(), self._in_order():
+            if (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
+                raise self._refused(apply_result)
         self._is_applied = True
 
     def _can_prepare(self) -> bool:
@@ -316,20 +379,37 @@ class Transaction(BaseTransaction):
         """With a gid, prepare first: only that reveals a notification from a function, which other hosts would miss."""
         if gid:
             self.session.run(_PREPARE.format(quote(gid)))
-        self.session.run(f"COMMIT PREPARED {quote(gid)}" if gid else _COMMIT)
+            self._gid = gid
+            self._finish_prepared("COMMIT")
+        else:
+            self.session.run(_COMMIT)
         self._listen()
+
+    def _finish_prepared(self, verb: str) -> None:
+        """COMMIT or ROLLBACK. Only the role that has prepared a transaction may, whatever SET ROLE has chosen."""
+        session, finish = self.session, f"{verb} PREPARED {quote(self._gid)}"
+        try:
+            session.run(finish)
+        except errors.InsufficientPrivilege:
+            (((role,),),) = session.run("SHOW role; SET ROLE NONE")
+            try:
+                session.run(finish)
+            finally:
+                session.run(f"SET ROLE {quote(role)}")
+        self._gid = ""
 
     def _marking(self, gid: str) -> str:
         is_prepared = not gid.endswith(gate.UNPREPARED)
         return f"SELECT raftlog.mark({quote(gid)}, {is_prepared}); " + _PREPARE.format(quote(gid)) * is_prepared
 
-    def _write_set(self, gid: str, rows: str, chunk: str, sequences: str | None, *, has_snapshot: bool) -> WriteSet:
-        changes, table_schemas = self.session.capture.parse(rows, chunk)
+    def _write_set(self, gid: str, final: FinalState) -> WriteSet:
+        changes, table_schemas = self.session.capture.parse(final.counts)
         builder, summary = StepBuilder(table_schemas), _Summary(table_schemas)
         builder.add_all(summary.adding(changes))
-        if sequences:
-            builder.add_all([SequencePositions(msgspec.json.decode(sequences, type=list[tuple[str, int, bool]]))])
-        altered, views = self.altered.describe(has_snapshot=has_snapshot) if self.altered else ([], [])
+        if final.sequences:
+            positions = msgspec.json.decode(final.sequences, type=list[tuple[str, int, bool]])
+            builder.add_all([SequencePositions(positions)])
+        altered, views = self.altered.describe(has_snapshot=final.has_snapshot) if self.altered else ([], [])
         names = [each.table for each in altered if each.table not in views]
         exists = self.session.schema.find if altered else bool  # it may have written to a table, and then renamed it
         differences = {name: as_sum(total) for name, total in summary.differences.items() if exists(name)}
@@ -344,7 +424,7 @@ class Transaction(BaseTransaction):
             if session.status is not TransactionStatus.IDLE:
                 session.run(_COMMIT)
             self.applier.has_rows = True
-        elif origin is not None and not self._gid:  # its fragments, if any, are in the log by now
+        elif origin is not None and origin.gid and not self._gid:  # its fragments, if any, are in the log by now
             session.run(self._marking(origin.gid))
             self._gid = origin.gid
             if origin.gid.endswith(gate.UNPREPARED):  # the server finishes this even if the application dies
@@ -380,14 +460,14 @@ class Transaction(BaseTransaction):
                 self._note_session_state()  # first, because the session is given up if the primary changes meanwhile
                 session.run(gate.awaiting_end(self._gid))
 
-    def _roll_back_marked(self) -> None:
+    def _roll_back_prepared(self) -> None:
         """The entry was not and will never be applied. If this fails, the primary's node does it later."""
         self._is_proposed = False
         with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):
             if self.session.status is TransactionStatus.ACTIVE:
                 self.session.connection.cancel_safe(timeout=1.0)
             elif self._gid and not self.session.connection.closed:
-                self.session.run(f"ROLLBACK PREPARED {quote(self._gid)}")
+                self._finish_prepared("ROLLBACK")
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.reason == OLD_EPOCH:
@@ -462,7 +542,7 @@ class Transaction(BaseTransaction):
         with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):
             if self.sets_context or self.ran_code:
                 self.router.settings_changed(session)
-                session.keep_read_only()
+                session.keep_alive()
                 self.router.use(self.local)
             if self.may_pin or self.ran_code:
                 session.note_state()

@@ -65,18 +65,6 @@ def test_a_statement_that_somebody_else_cancels_stays_cancelled(host):
     assert not isinstance(caught.value, TransactionConflict)
 
 
-def test_an_edit_with_the_triggers_switched_off_is_noticed(host):
-    port = ApplyPort(host.interceptor)
-    port.was_changed_elsewhere()
-    host.run("UPDATE worded SET n = 7 WHERE word = 'a'")  # apply's own
-    assert not port.was_changed_elsewhere()
-    with connect(host.connection.settings_dict) as raw:
-        raw.execute("SET session_replication_role = replica; UPDATE worded SET n = 8 WHERE word = 'a'")
-    assert port.was_changed_elsewhere()
-    assert not port.was_changed_elsewhere()
-    port.leave()
-
-
 def test_a_reader_sees_one_snapshot_and_what_differs_from_the_sums(host):
     with host.connection.applying():
         ensure_tables(host.name)
@@ -95,7 +83,7 @@ def test_a_reader_sees_one_snapshot_and_what_differs_from_the_sums(host):
             assert len(snapshot.images("plain", None, None, 1)) == 3
             assert snapshot.last_written("pair", ["1", "b"]) == host.replica.applier.applied_index - 1
         with connect(host.connection.settings_dict) as raw:
-            raw.execute("SET session_replication_role = replica; UPDATE pair SET v = 9 WHERE x = 2")
+            raw.execute("SET raftlog.capture = off; UPDATE pair SET v = 9 WHERE x = 2")
         assert [table for table, _, found in remainders(reader, lambda: None) if found.is_edit] == ["pair"]
     finally:
         reader.close()

@@ -132,7 +132,7 @@ def test_a_host_that_cannot_apply_its_own_commit_does_not_claim_that_nothing_was
     with django_db_blocker.unblock(), closing(Cluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as cluster:
         primary, follower = cluster.hosts
         follower.catch_up()
-        follower.replica.connection.execute("SET LOCAL session_replication_role = replica; UPDATE worded SET n = 7")
+        follower.replica.connection.execute("SET LOCAL raftlog.capture = off; UPDATE worded SET n = 7")
         with pytest.raises(TransactionOutcomeUnknown, match="this host could not apply it"):
             follower.run(ADD)
         primary.catch_up()

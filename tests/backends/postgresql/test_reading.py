@@ -25,7 +25,7 @@ class Database:
         self.raw.execute(SCHEMA + ROWS)
         TransactionApplier(self.raw.cursor(), "public").make_tables()
         self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = 9")
-        self.raw.execute("SET session_replication_role = replica")  # by hand, as a superuser
+        self.raw.execute("SET raftlog.capture = off")  # on purpose, by hand
         where = {"host": made["HOST"], "port": made["PORT"], "user": made["USER"], "dbname": made["NAME"]}
         self.reader = TableReader(where)
 

@@ -192,7 +192,7 @@ def test_a_database_that_was_edited_refuses_what_does_not_fit_and_says_why(clust
     one.run("INSERT INTO worded VALUES ('a', 1)")
     two.catch_up()
     with connect(two.connection.settings_dict) as raw:
-        raw.execute("SET session_replication_role = replica; UPDATE worded SET n = 8")
+        raw.execute("SET raftlog.capture = off; UPDATE worded SET n = 8")
     one.run("UPDATE worded SET n = 2")
     two.catch_up()
     assert one.apply_results[-1].kind is ApplyStatus.APPLIED

@@ -22,12 +22,13 @@ from raftlog.backends.postgresql.apply.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
 from raftlog.backends.postgresql.capture.proof import run_proved
-from raftlog.backends.postgresql.capture.row_text import record
+from raftlog.backends.postgresql.capture.row_text import CANONICAL, record
 from raftlog.backends.postgresql.capture.settings import set_all
+from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.locks.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.locks.unblocker import parameters_of
 from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import CANONICAL, ENTER_CANONICAL, make_tables, transaction_block
+from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL, make_tables, transaction_block
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.consensus.entries import KEY
@@ -86,16 +87,14 @@ _STEPS: Final[dict[type, str]] = {
 _decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
 
 # During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
-_AS_WHEN_IT_RAN: Final = (
-    "SET LOCAL session_replication_role = origin; SET LOCAL raftlog.rows = '-'; SET LOCAL raftlog.rows_left = '-'"
-)
-_ENTER: Final = f"{ENTER_CANONICAL}; SET LOCAL session_replication_role = replica"
+_AS_WHEN_IT_RAN: Final = f"SET LOCAL session_replication_role = origin; {SWITCH_OFF}"
+_ENTER: Final = f"{ENTER_CANONICAL}; SET LOCAL session_replication_role = replica; {SWITCH_OFF}"
 # The session's settings between batches that are sent as one message. Setting session_replication_role for each would
 # discard all query plans. A plan that is kept must also suit its table after that has grown.
 _PIPELINED: Final = CANONICAL | {
     "role": "none",
     "session_replication_role": "replica",
-    "raftlog.rows": "+",
+    "raftlog.capture": "off",
     "enable_seqscan": "off",
     "jit": "off",
 }
@@ -249,7 +248,7 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL raftlog.rows = '+'"
+        begin = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
         with transaction_block(self.cursor, begin):
             self.begun()
             yield
@@ -289,7 +288,8 @@ class _Entry:
                 raise Refused(ApplyStatus.CONFLICT, DUPLICATE_COMMAND)
         self.is_certified = True
         if self._is_primary(recent.primary):
-            return applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
+            # Without a gid, it has only notified or used sequences, and its own connection commits it.
+            return not origin.gid or applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
         return applier.has_rows
 
     def _is_primary(self, primary: Primary | None) -> bool:
@@ -445,7 +445,7 @@ class _Entry:
         self.cursor.execute(_ENTER.encode())
         # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
         self.applier.is_entered, self.applier.path = True, None
-        self.cursor.execute("SELECT raftlog.install(), set_config('raftlog.rows', '+', true)")
+        self.cursor.execute("SELECT raftlog.install()")
         rewriting.rewrite_definitions(self.cursor)
         self.schema.forget()
 

@@ -14,11 +14,10 @@ from typing import Any
 import psycopg
 
 from raftlog.backends.postgresql.apply.pipeline import MetadataCursor
-from raftlog.backends.postgresql.capture.changes import START
+from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.interceptor import Call, StatementInterceptor
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.schema.concurrent_index import rule_out_unfinished
-from raftlog.backends.postgresql.schema.setup import READ_ONLY
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.statements import StatementInfo, describe
 from raftlog.backends.transaction import State
@@ -58,7 +57,7 @@ class ApplyingInterceptor(StatementInterceptor):
             return
         if self.unblocker is not None:
             self.unblocker.begun()
-        self.execute_internally(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {START}")
+        self.execute_internally(f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}")
         self.applier.begun()
         self.state = State.OPEN
 
@@ -80,11 +79,13 @@ class ApplyPort(TransactionPort):
 
     def __init__(self, interceptor: StatementInterceptor) -> None:
         super().__init__(interceptor)
-        # The state of the raftlog.edits sequence at the last was_changed_elsewhere(), or None before the first.
-        self._edits: tuple[int, bool] | None = None
+        self._is_checked = False  # whether was_changed_elsewhere() has been called
         with interceptor.internal():
             interceptor.applier.make_tables()
-            interceptor.execute_internally("SET default_transaction_read_only = off")
+            # The log must be applied even while the project's connections are read-only, as during maintenance.
+            self._was_read_only = interceptor.execute_internally("SHOW default_transaction_read_only") == [("on",)]
+            if self._was_read_only:
+                interceptor.execute_internally("SET default_transaction_read_only = off")
             try:
                 interceptor.execute_internally("SET session_replication_role = origin")
             except psycopg.errors.InsufficientPrivilege as error:
@@ -114,7 +115,8 @@ class ApplyPort(TransactionPort):
         self.end_short_transactions()
         self._transaction.__class__ = StatementInterceptor  # type: ignore[assignment]
         self._transaction.applier.versions.forget()
-        self._transaction.execute_internally(READ_ONLY)
+        if self._was_read_only:
+            self._transaction.execute_internally("SET default_transaction_read_only = on")
 
     def short_transaction(self, mode: Mode) -> AbstractContextManager[MetadataCursor] | None:
         return self._pipelined() if mode is Mode.TOGETHER else None
@@ -158,10 +160,9 @@ class ApplyPort(TransactionPort):
         return found
 
     def was_changed_elsewhere(self) -> bool:
-        """Detect writes by a superuser who disabled triggers. The raftlog_watch trigger fires regardless."""
-        (edits,) = self._transaction.execute_internally("SELECT last_value, is_called FROM raftlog.edits")
-        before, self._edits = self._edits, edits
-        return bool(edits != before)
+        """The capture triggers reject other programs' writes, but the database may have been replaced while closed."""
+        is_first, self._is_checked = not self._is_checked, True
+        return is_first
 
     def close_versions(self, index: int) -> bytes:
         self._ensure_open()

@@ -8,22 +8,22 @@ Runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
-import re
-from array import array
-from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import chain
 from typing import Final
 
-from django.db.utils import OperationalError
+import msgspec
 from psycopg import Cursor
-from psycopg.errors import Diagnostic
+from psycopg.pq import DiagnosticField
+from psycopg.pq.abc import PGresult
+from psycopg.sql import quote
 
-from raftlog.backends.postgresql.schema.setup import CAPTURED
+from raftlog.backends.postgresql.capture.stack import EMPTY, INCOMPLETE, Change, ChangeStack
+from raftlog.backends.postgresql.capture.triggers import CAPTURED
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
-from raftlog.state_machine.transactions.spool import Spool
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
@@ -37,27 +37,18 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 Note = Statement | Replay | Notifications
+START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # it takes no snapshot
+_NOTIFICATION: Final = 0  # the number of the note that stands for any notification, whose rows are channel and payload
 _PER_STEP: Final = 250  # notifications, each of up to 8 kB
-START: Final = "SET LOCAL raftlog.rows = '+'; SET LOCAL raftlog.chunk = ''"  # it takes no snapshot
-ROWS: Final = "SELECT current_setting('raftlog.rows'), current_setting('raftlog.chunk')"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
-_HEADER: Final = re.compile(r"(\D)(\d+) (\d+) (\d+) (\d+) ")
+_CAPTURED: Final = CAPTURED.encode()
+_NOT_WRITTEN: Final = (
+    "the transaction was rolled back, because it has reported more changes to table {table} ({reported}) than "
+    "PostgreSQL has counted ({counted}). Don't call the functions of the schema raftlog, and leave track_counts on"
+)
 
-
-def _changes(rows: str) -> Iterator[tuple[str, int, str, str, str]]:
-    """The changes in the setting raftlog.rows: kind, OID of the table, old row, new row, search path.
-
-    Kinds: I, U or D for a row, T for a truncated table, and S for a note, whose number replaces the OID.
-    A notification is note 0, with its channel and payload in place of the rows.
-    """
-    position = 1
-    while position < len(rows):
-        match = _HEADER.match(rows, position)
-        assert match is not None, "another program has written raftlog.rows; leave that setting to raftlog"
-        middle = match.end() + int(match[3])
-        end = middle + int(match[4])
-        position = end + int(match[5])
-        yield match[1], int(match[2]), rows[match.end() : middle], rows[middle:end], rows[end:position]
+# The OID of a table -> the kind of a row change -> how many the server has counted, or None if that is unknown.
+_decode_counts = msgspec.json.Decoder(dict[int, dict[str, int] | None]).decode
 
 
 class Capture:
@@ -66,42 +57,45 @@ class Capture:
     def __init__(self, cursor: Cursor, schema: Schema) -> None:
         self._cursor = cursor
         self._schema = schema
-        self._last_note = 0  # the number of the newest note; it only grows
-        cursor.connection.add_notice_handler(self._on_notice)
+        self._last_note = _NOTIFICATION  # the number of the newest note; it only grows
+        # psycopg's handler calls the project's, which must not see the triggers' messages.
+        pgconn = cursor.connection.pgconn
+        self._psycopg_handler, pgconn.notice_handler = pgconn.notice_handler, self._on_notice
         self.clear()
 
     def clear(self) -> None:
-        # Whether anything was captured since clear(), even if rolled back. _on_notice() sets the next five fields.
+        # Whether anything was captured since clear(), even if rolled back.
         self.has_changes = False
-        self._chunks = Spool()  # the rows of each chunk, including rolled-back ones
-        # For each position in `_chunks`: the chunk's number, which rises, and the position of the previous one or -1.
-        self._numbers, self._previous = array("q"), array("q")
-        self._failure: Exception | None = None  # why a chunk could not be stored
-        self._notes: dict[int, Note] = {0: Notifications([])}  # by number. 0 stands for any notification
+        # Whether any of that changes the database, as a notification does not.
+        self.has_writes = False
+        self._stack = ChangeStack()
+        self._failure: BaseException | None = None  # why the stack is incomplete
+        self._notes: dict[int, Note] = {_NOTIFICATION: Notifications([])}  # by number
         self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}  # by (number of the last schema statement, OID)
 
-    def _on_notice(self, diagnostic: Diagnostic) -> None:
-        if diagnostic.sqlstate != CAPTURED:
+    def _on_notice(self, notice: PGresult) -> None:
+        if notice.error_field(DiagnosticField.SQLSTATE) != _CAPTURED:
+            if self._psycopg_handler is not None:
+                self._psycopg_handler(notice)
             return
         self.has_changes = True
-        if message := diagnostic.message_primary:
-            number, before, rows = message.split(" ", 2)
-            del message  # it may be large
-            try:
-                self._chunks.append(rows.encode())
-            except OperationalError as error:  # psycopg would only log it
-                self._failure = error
-            else:
-                self._previous.append(self._position(before))
-                self._numbers.append(int(number))
+        try:
+            self._add(notice)
+        except BaseException as error:  # noqa: BLE001  (perhaps from a signal handler; psycopg would only log it)
+            self._failure = self._failure or error
 
-    def _position(self, number: str) -> int:
-        return bisect_left(self._numbers, int(number)) if number else -1
+    def _add(self, notice: PGresult) -> None:
+        below, top, kind, number, path = _text(notice, DiagnosticField.MESSAGE_PRIMARY).split(" ", 4)
+        before, after = _text(notice, DiagnosticField.MESSAGE_DETAIL), _text(notice, DiagnosticField.MESSAGE_HINT)
+        change = Change(top, kind, int(number), before, after, path)
+        self.has_writes |= (change.kind, change.number) != ("S", _NOTIFICATION)
+        self._stack.unwind(below)
+        self._stack.push(change)
 
     @property
     def is_small(self) -> bool:
         """Whether the changes are certain to fit in one entry."""
-        return self._chunks.size < FRAGMENT_BYTES // 4
+        return self._stack.size < FRAGMENT_BYTES // 8  # a character may take four bytes
 
     def note(self, what: Note) -> None:
         """Note a statement among the captured rows."""
@@ -112,65 +106,95 @@ class Capture:
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Wrap a statement that runs on every host, so that its rows are not captured."""
-        self._cursor.execute("SET LOCAL raftlog.rows_left = '-'")
+        self._cursor.execute("SET LOCAL raftlog.rows_left = off")
         yield
         self._cursor.execute("SET LOCAL raftlog.rows_left = ''")
+
+    @contextmanager
+    def preserved(self) -> Iterator[None]:
+        """Wrap a RESET ALL, which would also reset the capture."""
+        top = self._read_top()
+        yield
+        self._cursor.execute(f"SET LOCAL raftlog.capture = {quote(top)}".encode())
+
+    def _read_top(self) -> str:
+        return str(self._cursor.execute("SHOW raftlog.capture").fetchall()[0][0])
 
     def before_statement(self) -> None:
         """Resolve the schemas of the rows captured so far, because the next statement may change them."""
         if self.has_changes:
-            for _ in self._with_schemas(*self._cursor.execute(ROWS).fetchall()[0]):
+            self.verify(self._read_top())
+            for _ in self._with_schemas():
                 pass
         self._schema.forget()
 
-    def parse(self, rows: str, last_chunk: str) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
-        """Return all changes up to a row of ROWS, and the table schemas that they refer to by number.
+    def verify(self, top: str) -> None:
+        """Discard what was rolled back, given the value of raftlog.capture. Raises an error if changes are missing."""
+        if self._failure is not None:
+            raise self._failure
+        if top or self.has_changes:  # after a RESET ALL in stored code, the triggers have rejected any write
+            self._stack.unwind(top)
 
-        The schemas are added while the changes are iterated.
+    def parse(self, counts: str | None) -> tuple[Iterator[Captured], dict[int, TableSchema]]:
+        """After verify(), return all changes, and the table schemas that they refer to by number.
+
+        The schemas are added while the changes are iterated. `counts` is from raftlog.transaction_effects(). The
+        iteration ends with NotReplicable if more rows were reported than the server has counted, because any role can
+        send the triggers' messages, and the other hosts would write what it has invented.
         """
         table_schemas: dict[int, TableSchema] = {}
-        return self._parse(rows, last_chunk, table_schemas), table_schemas
+        return self._parse(_decode_counts(counts or "{}"), table_schemas), table_schemas
 
-    def _parse(self, rows: str, last_chunk: str, table_schemas: dict[int, TableSchema]) -> Iterator[Captured]:
+    def _parse(
+        self, counts: dict[int, dict[str, int] | None], table_schemas: dict[int, TableSchema]
+    ) -> Iterator[Captured]:
         numbers: dict[PostgreSQLTable, int] = {}
+        reported: Counter[tuple[int, str]] = Counter()  # by the OID of a table, and the kind of change
         notified: dict[tuple[str, str], None] = {}  # as in PostgreSQL, a transaction sends each only once
         path_of_apply = self._schema.default_path
-        for kind, about, before, after, path in self._with_schemas(rows, last_chunk):
-            if isinstance(about, (Statement, Replay)):
-                path_of_apply = ""  # apply continues under the statement's own path
-            elif kind in _OPERATIONS and path and path != path_of_apply:
-                yield SearchPath(path_of_apply := path)
+        for change, about in self._with_schemas():
             if isinstance(about, Notifications):
-                notified[before, after] = None
+                notified[change.before, change.after] = None
             elif not isinstance(about, PostgreSQLTable):
+                path_of_apply = ""  # apply continues under the statement's own path
                 yield about
-            elif kind != "T":
-                values = (about.image(before) if before else ()) + (about.image(after) if after else ())
+            elif change.kind != "T":
+                reported[change.number, change.kind] += 1
+                _check_count(about, change, reported[change.number, change.kind], counts)
+                if change.path and change.path != path_of_apply:
+                    yield SearchPath(path_of_apply := change.path)
+                old = about.image(change.before) if change.before else ()
+                new = about.image(change.after) if change.after else ()
                 number = numbers.setdefault(about, len(numbers))
                 table_schemas[number] = about
-                yield _OPERATIONS[kind], number, values
+                yield _OPERATIONS[change.kind], number, old + new
         sent = list(notified)
         yield from (Notifications(sent[start : start + _PER_STEP]) for start in range(0, len(sent), _PER_STEP))
 
-    def _all(self, rows: str, chunk: str) -> Iterator[tuple[str, int, str, str, str]]:
-        if self._failure is not None:
-            raise self._failure
-        positions, position = array("q"), self._position(chunk)
-        while position >= 0:
-            positions.append(position)
-            position = self._previous[position]
-        texts = chain((self._chunks[position].decode() for position in reversed(positions)), [rows])
-        return chain.from_iterable(map(_changes, texts))
-
-    def _with_schemas(self, rows: str, chunk: str) -> Iterator[tuple[str, PostgreSQLTable | Note, str, str, str]]:
-        """Yield each change that was not rolled back, with its note or its table's schema at the time."""
+    def _with_schemas(self) -> Iterator[tuple[Change, PostgreSQLTable | Note]]:
+        """Yield each change, with its note or its table's schema at the time."""
         last_statement = 0
-        for kind, number, before, after, path in self._all(rows, chunk):
-            if kind == "S":
-                if isinstance(self._notes[number], Statement):
-                    last_statement = number
-                yield kind, self._notes[number], before, after, path
+        for change in self._stack:
+            if change.kind == "S":
+                if (note := self._notes.get(change.number)) is None:
+                    raise NotReplicable(INCOMPLETE)
+                if isinstance(note, Statement):
+                    last_statement = change.number
+                yield change, note
                 continue
-            if (last_statement, number) not in self._old_schemas:
-                self._old_schemas[last_statement, number] = self._schema.table_by_oid(number)
-            yield kind, self._old_schemas[last_statement, number], before, after, path
+            if (last_statement, change.number) not in self._old_schemas:
+                self._old_schemas[last_statement, change.number] = self._schema.table_by_oid(change.number)
+            yield change, self._old_schemas[last_statement, change.number]
+
+
+def _text(notice: PGresult, field: DiagnosticField) -> str:
+    return (notice.error_field(field) or b"").decode()
+
+
+def _check_count(
+    table: PostgreSQLTable, change: Change, reported: int, counts: dict[int, dict[str, int] | None]
+) -> None:
+    """The server also counts rows that were rolled back, so it may have counted more than were reported."""
+    of_table = counts.get(change.number, {})
+    if of_table is not None and reported > (counted := of_table.get(change.kind, 0)):
+        raise NotReplicable(_NOT_WRITTEN.format(table=table.name, reported=reported, counted=counted))

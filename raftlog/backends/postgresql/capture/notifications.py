@@ -17,11 +17,11 @@ SEND: Final = (
 FUNCTION: Final = """
 CREATE OR REPLACE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    held text := coalesce(current_setting('raftlog.rows', true), '');
+    top text := coalesce(current_setting('raftlog.capture', true), '');
 BEGIN
-    IF held = '' AND current_setting('transaction_read_only') = 'on' THEN
+    IF top = '' AND current_setting('transaction_read_only') = 'on' THEN
         RAISE read_only_sql_transaction USING MESSAGE = 'cannot execute this pg_notify() in a read-only transaction';
-    ELSIF held = '' OR coalesce(octet_length($1), 0) NOT BETWEEN 1 AND 63 OR octet_length($2) >= 8000 THEN
+    ELSIF top = '' OR coalesce(octet_length($1), 0) NOT BETWEEN 1 AND 63 OR octet_length($2) >= 8000 THEN
         PERFORM pg_catalog.pg_notify($1, $2);
     ELSE
         PERFORM raftlog.add('S', 0, $1, $2);

@@ -12,6 +12,17 @@ from typing import Final
 
 Image = tuple[str | None, ...]
 
+# Under these settings, equal values have equal texts on every node.
+CANONICAL: Final = {
+    "timezone": "UTC",
+    "extra_float_digits": "1",
+    "datestyle": "ISO, YMD",
+    "intervalstyle": "postgres",
+    "bytea_output": "hex",
+    "lc_monetary": "C",
+    "search_path": "pg_catalog",
+}
+
 _FIELD: Final = re.compile(r'(?:(")([^"]*+(?:""[^"]*+)*+)"|([^,)]*+))[,)]')
 _SPECIAL: Final = re.compile(r'["\\(),\s]', re.ASCII)
 

@@ -1,7 +1,7 @@
 """Replicates the positions of sequences (rule: sequences). Their values come from the primary's own sequences.
 
-A transaction keeps a lock on each sequence that it has used, even after a rollback to a savepoint. Its entry carries
-their positions, and the other hosts move their sequences there.
+An entry carries the position of each sequence that its transaction has used (effects.py), and the other hosts move
+their sequences there.
 """
 
 from __future__ import annotations
@@ -19,17 +19,6 @@ BEGIN
     IF NOT is_called THEN
         EXECUTE format('SELECT last_value, is_called FROM %s', id) INTO last, is_called;
     END IF;
-END $$""",
-    # The result is SequencePositions.positions as JSON, or NULL.
-    f"""CREATE OR REPLACE FUNCTION raftlog.used_sequences() RETURNS text {OPTIONS} AS $$
-BEGIN
-    RETURN (
-        SELECT json_agg(json_build_array(name, p.last, p.is_called))::text FROM (
-            SELECT DISTINCT c.oid, format('%s.%I', c.relnamespace::regnamespace, c.relname) AS name
-            FROM pg_lock_status() l JOIN pg_class c ON c.oid = l.relation
-            WHERE l.pid = pg_backend_pid() AND l.mode <> 'AccessShareLock' AND c.relkind = 'S'
-                AND c.relpersistence <> 't' AND c.relnamespace <> 'raftlog'::regnamespace
-        ) AS used, raftlog.position_of(used.oid) AS p);
 END $$""",
     # Entries are not in the order in which their positions were read, so a sequence normally only moves forward.
     f"""CREATE OR REPLACE FUNCTION raftlog.move_sequence(name text, last bigint, is_called boolean, may_go_back boolean)

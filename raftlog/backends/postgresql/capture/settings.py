@@ -39,10 +39,12 @@ FROM pg_settings s LEFT JOIN given ON given.name = s.name
 WHERE s.setting IS DISTINCT FROM coalesce(given.value, s.boot_val) AND {_AFFECTS_RESULTS.replace("%", "%%")}
 UNION ALL SELECT count(*)::text FROM own"""
 RESET: Final = "RESET SESSION AUTHORIZATION; RESET ALL"
-# Servers may have other defaults for the time zone and the encoding. The role comes last, as it may lack privileges.
+# Servers may have other defaults for the time zone and the encoding, and one alone may be read-only by default.
+# The role comes last, as it may lack privileges.
 _SESSION: Final = """
 SELECT name, current_setting(CASE name WHEN 'jit' THEN 'raftlog.jit' ELSE name END, true) FROM (
-    SELECT 0, name FROM pg_settings WHERE (source = 'session' OR name IN ('TimeZone', 'client_encoding'))
+    SELECT 0, name FROM pg_settings WHERE (source = 'session' OR name IN ('TimeZone', 'client_encoding')
+            OR (name, setting) = ('default_transaction_read_only', 'on'))
         AND context IN ('user', 'superuser') AND name !~ '^transaction_(isolation|read_only|deferrable)'
     UNION SELECT 0, unnest(%s::text[])
     UNION SELECT 1, 'session_authorization' WHERE session_user <> (SELECT usename FROM pg_stat_get_activity(

@@ -22,6 +22,7 @@ from psycopg import errors
 from psycopg.sql import quote
 
 from raftlog.runtime import clock
+from raftlog.state_machine.transactions.table_schema import quoted
 
 BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transaction for now
 CUT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
@@ -31,11 +32,11 @@ LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advis
 _UNPREPARED_LOCK: Final = LOCK_CLASS << 32
 # The project's role may lack privileges, and its settings must not affect raftlog's own statements.
 OPTIONS: Final = (
-    "LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT SET lock_timeout = 0 SET jit = off "
+    "LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 SET jit = off "
     "SET client_min_messages = error"
 )
 
-OBJECTS: Final = (
+_OBJECTS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog.markers (gid text PRIMARY KEY)",
     # Sequences serve as variables that ignore snapshots and rollbacks. They hold the xid of the last unprepared
     # transaction, the hash of the one that may commit now, and the xid of the last change to the schema.
@@ -48,23 +49,6 @@ DECLARE
     changed_by bigint := pg_sequence_last_value('raftlog.schema_xid');
 BEGIN
     RETURN CASE WHEN pg_visible_in_snapshot(changed_by::text::xid8, pg_current_snapshot()) THEN changed_by END;
-END $$""",
-    # Only a superuser or the same role may finish a prepared transaction.
-    f"""CREATE OR REPLACE FUNCTION raftlog.enter(read_index bigint, OUT applied bigint, OUT schema_version bigint,
-    OUT can_prepare boolean) {OPTIONS} AS $$
-BEGIN
-    FOR attempt IN 1..200 LOOP
-        SELECT applied_index INTO applied FROM raftlog_appliedindex;
-        IF applied >= read_index AND NOT raftlog.is_unprepared_lost() THEN
-            schema_version := raftlog.schema_version();
-            can_prepare := current_setting('max_prepared_transactions') <> '0'
-                AND (session_user = current_user OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user));
-            RETURN;
-        END IF;
-        PERFORM pg_sleep(0.001);
-    END LOOP;
-    RAISE EXCEPTION USING ERRCODE = '{BEHIND}',
-        MESSAGE = format('it is behind entry %s, or needs a new epoch', read_index);
 END $$""",
     f"""CREATE OR REPLACE FUNCTION raftlog.is_unprepared_lost() RETURNS boolean {OPTIONS} AS $$
 DECLARE
@@ -79,8 +63,32 @@ BEGIN
         RETURN true;
     END;
 END $$""",
+    # Whether the session has written to one of the project's tables, or may change its schema. Truncating a table
+    # resets its counts, and the role that has logged in can always return from SET SESSION AUTHORIZATION.
+    f"""CREATE OR REPLACE FUNCTION raftlog.is_writer() RETURNS boolean {OPTIONS} AS $$
+DECLARE
+    roles oid[] := ARRAY(SELECT r.oid FROM pg_roles r, pg_stat_get_activity(pg_backend_pid()) AS login
+                         WHERE pg_has_role(login.usesysid, r.oid, 'MEMBER'));
+BEGIN
+    RETURN EXISTS (
+        SELECT FROM pg_class c
+        WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence = 'p' AND relnamespace <> 'raftlog'::regnamespace
+            AND (pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
+                    + pg_stat_get_xact_tuples_deleted(c.oid) > 0
+                OR EXISTS (SELECT FROM unnest(roles) AS role WHERE has_table_privilege(role, c.oid, 'TRUNCATE')))
+    ) OR EXISTS (
+        SELECT FROM pg_namespace n, unnest(roles) AS role
+        WHERE nspname !~ '^pg_' AND (has_schema_privilege(role, n.oid, 'CREATE')
+                                     OR has_database_privilege(role, current_database(), 'CREATE')));
+END $$""",
+    # A marker without an entry would hold up snapshots and backups, so a role that can only read gets none.
     f"""CREATE OR REPLACE FUNCTION raftlog.mark(gid text, is_prepared boolean) RETURNS void {OPTIONS} AS $$
 BEGIN
+    IF session_user <> current_user AND NOT raftlog.is_writer() THEN
+        RAISE insufficient_privilege USING MESSAGE = format(
+            'permission denied to commit changes as role %s, which has written no rows and may not change the '
+            'schema. Use a role that may', session_user);
+    END IF;
     IF NOT is_prepared THEN
         PERFORM pg_advisory_xact_lock({_UNPREPARED_LOCK});
     END IF;
@@ -115,6 +123,29 @@ _PREPARED: Final = "FROM pg_prepared_xacts WHERE database = current_database() A
 _ABANDONED: Final = f"""
 SELECT gid {_PREPARED} AND (prepared < now() - %s * interval '1 s'
     OR split_part(gid, '-', 2) NOT IN (SELECT pid::text FROM pg_stat_activity UNION SELECT '0'))"""
+
+
+def objects(project_schema: str) -> tuple[str, ...]:
+    """Return the statements that create this module's tables and functions. `project_schema` has the apply metadata."""
+    # Only a superuser or the same role may finish a prepared transaction.
+    enter = f"""CREATE OR REPLACE FUNCTION raftlog.enter(
+    read_index bigint, OUT applied bigint, OUT schema_version bigint, OUT can_prepare boolean
+) {OPTIONS} AS $$
+BEGIN
+    FOR attempt IN 1..200 LOOP
+        SELECT applied_index INTO applied FROM {quoted(project_schema)}.raftlog_appliedindex;
+        IF applied >= read_index AND NOT raftlog.is_unprepared_lost() THEN
+            schema_version := raftlog.schema_version();
+            can_prepare := current_setting('max_prepared_transactions') <> '0'
+                AND (session_user = current_user OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user));
+            RETURN;
+        END IF;
+        PERFORM pg_sleep(0.001);
+    END LOOP;
+    RAISE EXCEPTION USING ERRCODE = '{BEHIND}',
+        MESSAGE = format('it is behind entry %s, or needs a new epoch', read_index);
+END $$"""
+    return (*_OBJECTS, enter)
 
 
 def table_of(epoch: int) -> str:

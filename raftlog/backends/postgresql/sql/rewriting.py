@@ -41,7 +41,7 @@ END $body$"""
 _EMPTY_TABLE: Final = f"""DO $$ BEGIN
     CREATE TABLE IF NOT EXISTS {_EMPTY} ();
     IF (SELECT relreplident <> 'f' FROM pg_class WHERE oid = '{_EMPTY}'::regclass) THEN
-        ALTER TABLE {_EMPTY} REPLICA IDENTITY FULL;
+        ALTER TABLE {_EMPTY} REPLICA IDENTITY FULL, ADD CHECK (false);
         GRANT INSERT, DELETE ON {_EMPTY} TO PUBLIC;
     END IF;
 END $$"""

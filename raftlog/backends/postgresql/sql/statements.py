@@ -65,6 +65,7 @@ TWO_PHASE_REFUSAL: Final = (
 _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
+_SUBSCRIPTION: Final = "a subscription would write to one host alone; have a program write its rows through Django"
 _OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "commands", "fragments")}
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
@@ -86,9 +87,10 @@ class StatementInfo:
     may_be_large: bool = False  # see large_statements.may_be_large()
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
-    names_in_values: bool = False  # it calls set_config(), perhaps with a name from its parameters
+    names_in_values: bool = False  # it sets or reads a setting, perhaps with a name from its parameters
     sets_context: bool = False  # it may change a setting
     is_local: bool = False  # that setting ends with the transaction
+    names_read_only: bool = False  # it may read or set the transaction's access mode
     names_temporary: bool = False  # it may create a temporary object
     is_rewritten: bool = False  # see rewriting.py
     is_concurrent: bool = False  # a schema statement with CONCURRENTLY
@@ -130,9 +132,12 @@ def describe(sql: str) -> StatementInfo:
         prevents_prepare=words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
         may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
-        names_in_values=words.has(("SET_CONFIG",), ("(",)) and any(token.text.startswith("%") for token in tokens),
+        names_in_values=words.has(("SET_CONFIG", "CURRENT_SETTING"), ("(",))
+        and any(token.text.startswith("%") for token in tokens),
         sets_context=kind is StatementKind.SESSION or words.has(("SET_CONFIG",), ("(",)),
         is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
+        names_read_only=(word == "SET" and words.has(("READ",), ("ONLY",)))
+        or any(token.text.lower() == "transaction_read_only" for token in tokens),
         names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
         is_rewritten=is_notifying,
         is_concurrent=_concurrently(words) >= 0,
@@ -175,6 +180,7 @@ def _refusal(word: str, words: Words) -> str:
     is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
     reasons = (
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
+        (word in ("CREATE", "ALTER") and words[1] == "SUBSCRIPTION", _SUBSCRIPTION),
         (is_prepared, TWO_PHASE_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
         (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
@@ -206,7 +212,7 @@ def _switches_triggers_off(words: Words) -> bool:
     if any(words.text(call + 2).startswith(("session_replication_role", "raftlog.")) for call in _set_configs(words)):
         return True
     position = words.find(("ENABLE", "DISABLE"), ("TRIGGER",))
-    return position >= 0 and (words[position + 2] in ("ALL", "USER") or words.text(position + 2).startswith("raftlog_"))
+    return position >= 0 and words.text(position + 2).startswith("raftlog_")
 
 
 def _last_name(sql: str, words: Words) -> str:

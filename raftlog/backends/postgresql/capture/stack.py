@@ -1,0 +1,95 @@
+"""The client's side of change capture: a stack of the changes that the triggers have reported (triggers.py).
+
+A rollback to a savepoint sends no message. Instead, each change names the top of the stack that it extends, and the
+commit reads the final top. If either is not on the stack, a message was lost or the setting was reset, and the
+transaction must not commit.
+
+Runs in the connection's thread, without a lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+import msgspec
+
+from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.transactions.spool import Spool
+
+EMPTY: Final = "0:0"  # the top of a stack without changes
+PAGE_BYTES: Final = 64 << 10
+_OVERHEAD: Final = 40  # approximate bytes of an encoded change without its rows
+INCOMPLETE: Final = (
+    "the transaction was rolled back, because raftlog has not captured all of its changes. Remove RESET ALL, and any "
+    "change to the settings raftlog.*, from the functions that it calls"
+)
+
+
+class Change(msgspec.Struct, array_like=True, gc=False):
+    """One message of raftlog.add(), which describes the fields."""
+
+    top: str  # the value of the setting after this change
+    kind: str
+    number: int
+    before: str
+    after: str
+    path: str
+
+
+_decode_page = msgspec.msgpack.Decoder(list[Change]).decode
+
+
+class ChangeStack:
+    """The newest changes are objects, and the others are encoded in pages, which move to a file as they grow."""
+
+    def __init__(self) -> None:
+        self._pages = Spool()
+        self._newest: list[Change] = []  # Invariant: empty only if there are no pages
+        self._newest_bytes = 0  # approximate
+        self._height = 0
+
+    @property
+    def size(self) -> int:
+        """The approximate number of bytes."""
+        return self._pages.size + self._newest_bytes
+
+    def __iter__(self) -> Iterator[Change]:
+        for page in self._pages:
+            yield from _decode_page(page)
+        yield from self._newest
+
+    def push(self, change: Change) -> None:
+        """Raises OperationalError if the file cannot be written."""
+        if self._newest_bytes > PAGE_BYTES:
+            self._pages.append(msgspec.msgpack.encode(self._newest))
+            self._newest, self._newest_bytes = [], 0
+        self._newest.append(change)
+        self._newest_bytes += _bytes_of(change)
+        self._height += 1
+
+    def unwind(self, top: str) -> None:
+        """Discard the changes above `top`, which were rolled back. Raises NotReplicable if it is not on the stack."""
+        if top == self._top:
+            return
+        height, _, _ = top.partition(":")
+        while height.isdigit() and self._height > int(height):
+            self._pop()
+        if top != self._top:
+            raise NotReplicable(INCOMPLETE)
+
+    @property
+    def _top(self) -> str:
+        return self._newest[-1].top if self._newest else EMPTY
+
+    def _pop(self) -> None:
+        self._newest_bytes -= _bytes_of(self._newest.pop())
+        self._height -= 1
+        if not self._newest and self._pages:
+            self._newest = _decode_page(self._pages[-1])
+            self._newest_bytes = sum(map(_bytes_of, self._newest))
+            self._pages.truncate(len(self._pages) - 1)
+
+
+def _bytes_of(change: Change) -> int:
+    return _OVERHEAD + len(change.before) + len(change.after) + len(change.path)
