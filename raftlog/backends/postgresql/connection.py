@@ -38,7 +38,7 @@ class GuardedCursor:
 
     @property
     def _interceptor(self) -> StatementInterceptor:
-        """Its session on the primary may have ended, or may serve another connection by now."""
+        """Its session on the primary may have ended."""
         self._first_interceptor = self._first_interceptor or self.connection.interceptor
         return self._first_interceptor
 

@@ -123,8 +123,7 @@ class StatementInterceptor(Transaction):
         if info.refusal:
             raise NotReplicable(info.refusal)
         if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # for these, _run_code() does it
-            self.router.setting_names |= (names := settings.own_names(sql, parameters))
-            self.router.has_custom_setting |= bool(names) and (info.word in ("SET", "DO") or "set_config" in info.calls)
+            self.router.setting_names |= settings.own_names(sql, parameters)
         with self.request():
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
             if info.word in upkeep.WORDS:

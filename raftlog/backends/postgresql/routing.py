@@ -74,8 +74,6 @@ class Router:
         self.log = log
         self.local = self.last = Session(connection)  # `last` ran the latest transaction
         self.setting_names: set[str] = set()  # words that may name settings that the project has made
-        # Once a custom setting has been made, even a RESET leaves it as "", whereas a new connection must find NULL.
-        self.has_custom_setting = False
         self.confirmed_at = 0.0  # when it last asked for a read index, by the monotonic clock
         self._parameters = parameters
         self._remote: Session | None = None
@@ -153,10 +151,7 @@ class Router:
     def close(self) -> None:
         remote, self._remote, self.last = self._remote, None, self.local
         if remote is not None:
-            remote.connection.remove_notice_handler(self._forward_notice)
-            remote.connection.watch = None
-            del remote.connection.interceptor
-            sessions.release(remote, is_reusable=not self.has_custom_setting)
+            remote.connection.close()
 
     def _look_up(self) -> Primary | None:
         if (primary := primary_of(self.local)) is not None:
@@ -186,17 +181,16 @@ class Router:
 
     def _session_for(self, primary: Primary) -> Session:
         is_here = primary.node_id == self.log.node_id
-        key = None if is_here else sessions.key_of(self._parameters, primary.address)
-        if self.is_pinned and self.last.key != key:
+        address = "" if is_here else primary.address
+        if self.is_pinned and self.last.address != address:
             self.local.connection.close()
             raise psycopg.OperationalError(_PINNED)
-        if self._remote is not None and self._remote.key != key:
+        if self._remote is not None and self._remote.address != address:
             self._drop_remote()
         if not is_here and self._remote is None:
-            remote = sessions.take_idle(key) if key else None
-            if remote is None and self._look_up() != primary:  # connecting to a host that is gone takes seconds
+            if self._look_up() != primary:  # connecting to a host that is gone takes seconds
                 raise PrimaryLost("it has been replaced")
-            self._attach(remote or sessions.open_remote(type(self.local.connection), self._parameters, primary.address))
+            self._attach(sessions.open_remote(type(self.local.connection), self._parameters, address))
         return self._remote or self.local
 
     def _attach(self, remote: Session) -> None:
@@ -208,7 +202,7 @@ class Router:
             here.pgconn.parameter_status(name) != there.pgconn.parameter_status(name)
             for name in (b"TimeZone", b"client_encoding", b"default_transaction_read_only")
         )
-        self._is_copied = not (differs or remote.has_settings or self.local.has_settings)
+        self._is_copied = not (differs or self.local.has_settings)
 
     def _drop_remote(self) -> None:
         """Leave a session that is lost, or whose server is no longer the primary."""

@@ -1,17 +1,15 @@
 """A connection's sessions: one on this host's server and, unless this host is the primary, one on the primary's.
 
 The application sees one connection, so settings are copied between them, and types are adapted to each server's OIDs.
-Django closes its connection after each request by default, so a process keeps some idle sessions on the primary, and
-all sessions on one server share a cache of its catalog.
+Both end with the connection. Django closes that after each request by default, so all sessions of a process on one
+server share a cache of its catalog.
 
 A session belongs to its connection's thread. The caches need no lock, because each change is one atomic operation.
 """
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Generator, Iterable
-from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
@@ -27,11 +25,10 @@ from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.schema.setup import start_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.runtime import clock, forks
+from raftlog.runtime import clock
 
 WATCH_INTERVAL: Final = 0.5  # seconds
 CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views
-MAX_IDLE: Final = 8  # sessions on the primary that a process keeps
 MAX_DATABASES: Final = 16  # a test process sees many
 FIRST_OWN_OID: Final = 16_384
 
@@ -47,8 +44,6 @@ _OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname 
 
 # By Session.database: the schema's version, its catalog, and when a session last saw that version.
 _catalogs: dict[str, tuple[int, Catalog, float]] = {}
-_idle: list[Session] = []
-forks.in_child(_idle.clear)  # psycopg leaves the connections of another process open
 
 
 class WatchedConnection(psycopg.Connection[Any]):
@@ -95,16 +90,15 @@ class WatchedConnection(psycopg.Connection[Any]):
 
 
 class Session:
-    """One session on a server. `key` identifies the server and the credentials, and is None on this host's own."""
+    """One session on a server. `address` is that of the primary's server, or "" for this host's own."""
 
-    def __init__(self, connection: Any, key: object = None) -> None:
-        self.connection, self.key = connection, key
+    def __init__(self, connection: Any, address: str = "") -> None:
+        self.connection, self.address = connection, address
         self.cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
         project_schema, self.database, connection.has_pooler = start_session(self.cursor)
         self.schema = Schema(self.cursor, project_schema)
         self.capture = Capture(self.cursor, self.schema)
         self.pid = 0 if connection.has_pooler else connection.info.backend_pid
-        self.process = os.getpid()  # a forked child must not use it
         self.has_settings = False  # whether settings have been made or copied here
         self.has_temporary = False  # whether it has ever had temporary objects
         self.is_pinned = False  # whether it has state that cannot be copied, so that all statements must run here
@@ -133,7 +127,7 @@ class Session:
 
     def keep_alive(self) -> None:
         """Restore the keepalive settings of a session on another host, after a RESET."""
-        if self.key is not None and not self.connection.has_pooler:
+        if self.address and not self.connection.has_pooler:
             self.run(KEEP_ALIVE)
 
     # The catalog
@@ -197,34 +191,9 @@ def _renumbered(adapters: AdaptersMap, moved: dict[int, int]) -> AdaptersMap:
     return new
 
 
-def key_of(parameters: dict[str, Any], address: str) -> object:
-    return address, sorted((name, value) for name, value in parameters.items() if isinstance(value, str | int))
-
-
-def take_idle(key: object) -> Session | None:
-    for session in [each for each in _idle if each.key == key]:
-        with suppress(ValueError):  # another thread was faster
-            _idle.remove(session)
-            return session
-    return None
-
-
 def open_remote(connection_class: Any, parameters: dict[str, Any], address: str) -> Session:
     """Raises psycopg.OperationalError."""
     connection = connection_class.connect(**parameters_for(parameters, address), autocommit=True)
-    session = Session(connection, key_of(parameters, address))
+    session = Session(connection, address)
     session.run(KEEP_ALIVE)
     return session
-
-
-def release(session: Session, *, is_reusable: bool) -> None:
-    """Keep a session on the primary for another connection, or close it."""
-    if session.process != os.getpid():
-        return
-    if is_reusable and session.status is TransactionStatus.IDLE and not (session.has_temporary or session.is_pinned):
-        _idle.append(session)
-        while len(_idle) > MAX_IDLE or (_idle and _idle[0].key[0] != session.key[0]):  # type: ignore[index]
-            with suppress(IndexError):
-                _idle.pop(0).connection.close()
-    else:
-        session.connection.close()

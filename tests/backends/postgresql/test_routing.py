@@ -11,6 +11,7 @@ from raftlog.backends.postgresql.capture.settings import query
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster
+from tests.waiting import wait_until
 
 TABLES = f"""{SCHEMA}
 CREATE VIEW words AS SELECT upper(word) FROM worded; CREATE VIEW clock AS SELECT now() IS NULL AS is_stopped;
@@ -61,12 +62,13 @@ def test_settings_follow_the_connection_in_both_directions_and_end_with_it(follo
         assert follower.run(show) == [before]
 
 
-def test_a_reused_session_has_lost_the_settings_of_the_earlier_connection(follower):
-    show = "SELECT pg_backend_pid(), current_setting('search_path'), current_user::text"
+def test_a_new_connection_has_a_new_session_on_the_primary(cluster, follower):
+    show = "SELECT current_setting('search_path'), current_user::text, current_setting('shop.tenant', true)"
     with transaction.atomic(follower.name):
-        before = follower.run(show)
-        follower.run("SET search_path = tenant, public; SET ROLE pg_read_all_data")
+        before, ((pid,),) = follower.run(show), follower.run("SELECT pg_backend_pid()")
+        follower.run("SET search_path = tenant, public; SET shop.tenant = 7; SET ROLE pg_read_all_data")
     follower.connection.close()
+    wait_until(lambda: not cluster.primary.run("SELECT FROM pg_stat_activity WHERE pid = %s", pid), "it has ended")
     with transaction.atomic(follower.name):
         assert follower.run(show) == before
 
