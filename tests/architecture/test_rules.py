@@ -6,7 +6,7 @@ from functools import cache
 from tests.architecture.source import ROOT
 
 PAGE = ROOT / "docs" / "internals" / "rules.md"
-CITED = re.compile(r"\b[Rr]ules?: ([a-z' ]+(?:, [a-z' ]+)*)(?=[).;])")
+CITED = re.compile(r"\b[Rr]ules?: ([a-z' -]+(?:, [a-z' -]+)*)(?=[).;])")
 
 
 def rules():

@@ -23,6 +23,7 @@ from raftlog.transport import frames, handshake
 
 # Structs that never leave a process. Every other struct needs a fixture, and so does each type in its fields.
 IN_MEMORY = {
+    "backends.postgresql.capture.stack.Change",
     "cluster.report.SelfReported",  # only the base class of MemberReport
     "consensus.log.UnstableEntries",
     "consensus.progress.Inflight",

@@ -86,6 +86,9 @@ def test_the_printed_lines_make_a_server_usable(tmp_path):
             admin.execute(results["privilege"]["detail"].partition("run: ")[2])
             assert '"privilege"' not in run(b, "check", "--json").stdout
             admin.execute("ALTER ROLE clerk SUPERUSER")
+            admin.execute("ALTER ROLE clerk SET track_counts = off")
+            assert "Set it to on in postgresql.conf" in run(b, "check", "--json").stdout
+            admin.execute("ALTER ROLE clerk RESET track_counts")
 
         set_option(a, "PUBLISHED_CONNECTION", f"host=127.0.0.1 port={b.server.port}")
         assert "leads to another database" in check(a)[0][0][2]

@@ -118,10 +118,13 @@ def postgresql_rows(settings: Settings) -> Iterator[Row]:
         problem = port_of(connection).pooler_problem()
         with querying(settings.database) as query:
             lacking = query(_LACKS_PRIVILEGE)
+            is_counting = query("SHOW track_counts") == [("on",)]
     except (DatabaseError, SettingsError) as error:
-        problem, lacking = str(error).strip(), []
+        problem, lacking, is_counting = str(error).strip(), [], True
     if problem or settings.direct_connection:
         yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
+    if not is_counting:
+        yield "track_counts", FAILED, "It is off, so writes cannot be verified. Set it to on in postgresql.conf."
     for (role,) in lacking:
         yield "privilege", FAILED, f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
 

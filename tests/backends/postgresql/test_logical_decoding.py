@@ -1,4 +1,4 @@
-"""For random transactions, the captured rows equal those of logical decoding, in order (rule: order of changes).
+"""For random transactions, the captured rows equal those of logical decoding, in order (rule: capture).
 
 RAFTLOG_TRANSACTIONS sets their number. A replica applies every entry, and must end with the same rows.
 """

@@ -1,4 +1,4 @@
-"""The server's side of change capture: the triggers of each replicated table (rule: order of changes).
+"""The server's side of change capture: the triggers of each replicated table (rule: capture).
 
 An AFTER trigger's function runs once its statement has ended, when other triggers may already have changed the row
 again. Its WHEN clause runs as the row is written. The capture therefore happens in that clause, which is always false.

@@ -1,4 +1,4 @@
-"""Creates the objects that raftlog keeps in a PostgreSQL database, and gives each the least privilege.
+"""Creates the objects that raftlog keeps in a PostgreSQL database, and grants their use (rule: least privilege).
 
 The functions are in the `raftlog` schema, and the tables (`raftlog_…`) in the project's own.
 
