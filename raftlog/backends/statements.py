@@ -19,10 +19,12 @@ class StatementKind(enum.Enum):
     # VACUUM, ANALYZE and the like, which affect how rows are stored and found.
     MAINTENANCE = "maintenance"
 
-    # SQLite only. EXPLAIN does not run its statement. OTHER covers PRAGMA and unknown keywords, which are left to the
-    # authorizer.
-    EXPLAIN = "explain"
+    # On SQLite, PRAGMA and unknown keywords, which are left to the authorizer. On PostgreSQL, a BEGIN, COMMIT or
+    # ROLLBACK with unknown words.
     OTHER = "other"
+
+    # SQLite only. EXPLAIN does not run its statement.
+    EXPLAIN = "explain"
 
     # PostgreSQL only. CODE (DO, CALL) can do anything. SESSION (SET, LISTEN) affects this connection.
     # SEVERAL is a multi-statement string.

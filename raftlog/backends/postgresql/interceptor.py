@@ -3,7 +3,7 @@
 A query outside a transaction reads this host's own copy. Everything else runs on the primary's server, which is always
 right. This runs in the connection's thread, without a lock.
 
-Rules: primary, order of changes, schema entries, large statements.
+Rules: primary, order of changes, schema entries, large statements, transaction statements, stored code.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, NoReturn
 
 import psycopg
 from msgspec import structs
@@ -28,13 +28,14 @@ from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS, NOT_CAPTURING
 from raftlog.backends.postgresql.read_only import read_only_block, send_read_only
+from raftlog.backends.postgresql.schema import catalog_changes
 from raftlog.backends.postgresql.schema.altering import Altering
+from raftlog.backends.postgresql.schema.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
-from raftlog.backends.postgresql.schema.setup import EFFECTS_OF_CODE
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.replayable import as_replay
-from raftlog.backends.postgresql.sql.statements import StatementInfo, describe, replayable
+from raftlog.backends.postgresql.sql.statements import CONTROL, StatementInfo, describe, replayable
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
@@ -44,26 +45,9 @@ from raftlog.state_machine.transactions.write_set import Replay, Statement
 
 # Gives the application's cursor a result without rows, for a statement that raftlog has run in another form.
 _NO_RESULT: Final = "SET LOCAL raftlog.rows_left = ''"
+_MODES: Final = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
+_UNDO_CODE: Final = "ROLLBACK TO raftlog_code; RELEASE raftlog_code"
 _ABORT: Final = "DO $$ BEGIN RAISE 'raftlog aborts this transaction, whose last statement has failed'; END $$"
-# Summaries of the session's temporary objects and of all others, which change with any of them, and the names of the
-# temporary relations.
-_OBJECTS: Final = """
-WITH of_relation (relation, version) AS (
-    SELECT oid, xmin FROM pg_class WHERE oid >= 16384 UNION ALL SELECT attrelid, xmin FROM pg_attribute
-    UNION ALL SELECT conrelid, xmin FROM pg_constraint UNION ALL SELECT tgrelid, xmin FROM pg_trigger
-    UNION ALL SELECT ev_class, xmin FROM pg_rewrite UNION ALL SELECT polrelid, xmin FROM pg_policy
-    UNION ALL SELECT objoid, xmin FROM pg_description UNION ALL SELECT seqrelid, xmin FROM pg_sequence),
-object (namespace, version) AS (
-    SELECT relnamespace, version FROM of_relation JOIN pg_class c ON c.oid = relation
-    WHERE relation >= 16384 AND relnamespace::regnamespace::text !~ '^pg_toast'
-    UNION ALL SELECT pronamespace, xmin FROM pg_proc WHERE oid >= 16384
-    UNION ALL SELECT typnamespace, xmin FROM pg_type WHERE oid >= 16384
-    UNION ALL SELECT oid, xmin FROM pg_namespace WHERE nspname !~ '^pg_' UNION ALL SELECT enumtypid, xmin FROM pg_enum),
-part AS (SELECT namespace = pg_my_temp_schema() AS is_own, version::text::bigint FROM object
-         WHERE NOT pg_is_other_temp_schema(namespace))
-SELECT (SELECT ROW(count(*), sum(version))::text FROM part WHERE is_own),
-    (SELECT ROW(count(*), sum(version))::text FROM part WHERE NOT is_own),
-    ARRAY(SELECT relname::text FROM pg_class WHERE relnamespace = pg_my_temp_schema())"""
 # Whether TRUNCATE may remove rows that its capture trigger does not see: those that a snapshot or a policy hides, and
 # those that a later BEFORE TRUNCATE trigger writes.
 _HIDES_ROWS: Final = """
@@ -96,6 +80,15 @@ _REFUSED_OBJECTS: Final = {
 _MIXED: Final = (
     "a statement that changes the schema cannot use temporary objects too, because other hosts do not have them. "
     "Create the table first, and fill it with INSERT"
+)
+_NOT_REPLICATED: Final = (
+    "the statement was rolled back, because its code has changed a role, database, tablespace, subscription or large "
+    "object, which other hosts would miss. Change those on each server through a separate connection, and use a bytea "
+    "column instead of a large object"
+)
+_PREPARED_ELSEWHERE: Final = (
+    "a statement that changes the schema cannot EXECUTE a prepared statement, because other hosts do not have that. "
+    "Write out its query instead"
 )
 
 
@@ -132,15 +125,14 @@ class StatementInterceptor(Transaction):
     def _handle(self, call: Call) -> None:
         info = call.info
         match info.kind:
+            case StatementKind.OTHER:
+                self._reject(call)
             case StatementKind.BEGIN:
-                self.raise_if_dead()
-                if self.state is State.IDLE:
-                    self.ensure_open(modes=info.modes)  # now() is the time of this statement
-            case StatementKind.COMMIT:
-                self.commit()
-            case StatementKind.ROLLBACK:
-                self.check_end()
-                self.rollback()
+                self._begin_block(call)
+            case StatementKind.COMMIT | StatementKind.ROLLBACK:
+                self._end_block(call)
+            case StatementKind.SEVERAL if info.has_control:
+                self._run_several(call)
             case StatementKind.SAVEPOINT | StatementKind.RELEASE | StatementKind.ROLLBACK_TO:
                 self._savepoint(call)
             case _ if not self.in_autocommit:
@@ -175,6 +167,73 @@ class StatementInterceptor(Transaction):
             if error.sqlstate == NOT_CAPTURING:
                 raise NotReplicable(str(error.diag.message_primary)) from None
             raise
+
+    def _refuse_and_abort(self, reason: str) -> NoReturn:
+        """Fail a statement that has already run, as an error of the server would."""
+        with suppress(errors.RaiseException):
+            self.session.run(_ABORT)
+        raise NotReplicable(reason)
+
+    # BEGIN, COMMIT and ROLLBACK (rule: transaction statements)
+
+    def _begin_block(self, call: Call) -> None:
+        self.raise_if_dead()
+        if self.in_autocommit:
+            self.ensure_open(modes=call.info.modes)  # now() is the time of this statement
+            self._leave_no_result(call)
+        else:  # PostgreSQL warns, and sets the modes
+            self._inside(call._replace(info=replace(call.info, kind=StatementKind.SESSION)))
+
+    def _end_block(self, call: Call) -> None:
+        info = call.info
+        if info.chains and self.in_autocommit:
+            self._send_call(self.session, call)  # PostgreSQL reports that there is no transaction
+        self.check_end()
+        commits = info.kind is StatementKind.COMMIT and self.session.status is not TransactionStatus.INERROR
+        modes = self._chained_modes(commits=commits) if info.chains else ""
+        if commits:
+            self.commit()
+        else:
+            self.rollback()
+        if info.chains:  # the modes of a chained transaction outlast its failure, unlike those of a BEGIN
+            self.ensure_open(modes=f"{modes}; COMMIT AND CHAIN")
+        self._leave_no_result(call)
+
+    def _chained_modes(self, *, commits: bool) -> str:
+        """Return the modes that the next transaction inherits."""
+        self.raise_if_dead()
+        self.ensure_open()
+        if not commits:
+            self.session.run("ROLLBACK AND CHAIN")  # a failed transaction would not answer
+        isolation, read_only, deferrable = (rows[0][0] for rows in self.session.run(_MODES))
+        access = "READ ONLY" if read_only == "on" else "READ WRITE"
+        return f"ISOLATION LEVEL {isolation}, {access}, {'DEFERRABLE' if deferrable == 'on' else 'NOT DEFERRABLE'}"
+
+    def _leave_no_result(self, call: Call) -> None:
+        """Leave the application's cursor as if it had run a statement that raftlog has carried out itself."""
+        call.cursor.use_session(self.session)
+        call.send("", None)
+        if call.cursor._query is not None:
+            call.cursor._query.query = call.sql.encode()  # what Django logs
+
+    def _reject(self, call: Call) -> NoReturn:
+        """Fail a transaction statement that raftlog does not understand, if possible with PostgreSQL's own error."""
+        self.raise_if_dead()
+        self._check_syntax(call)
+        raise NotReplicable(f"raftlog does not understand {call.sql!r}; use atomic()")
+
+    def _check_syntax(self, call: Call) -> None:
+        """PostgreSQL parses all statements of a message before it runs the first, which here always fails."""
+        if not self.in_autocommit:
+            self.ensure_open()
+        session, sql = self.session, self._merged(call.sql, call.parameters)
+        is_open = session.status is TransactionStatus.INTRANS
+        if is_open:
+            session.run("SAVEPOINT raftlog_syntax")
+        with suppress(errors.RaiseException, errors.InFailedSqlTransaction):
+            session.run(f"{_ABORT};\n{sql}")
+        if is_open:
+            session.run("ROLLBACK TO raftlog_syntax; RELEASE raftlog_syntax")
 
     # Outside a transaction
 
@@ -281,20 +340,49 @@ class StatementInterceptor(Transaction):
 
     def _run_several(self, call: Call) -> None:
         """Run a multi-statement string one statement at a time, leaving all results on the cursor as psycopg does."""
-        cursor, results, texts, counts = call.cursor, list[Any](), [], []
+        cursor, results, queries, counts = call.cursor, list[Any](), [], []
 
         def send(sql: str, parameters: Any) -> None:
             call.send(sql, parameters)
             results.extend(cursor._results)
-            texts.append(cursor._query.query)
+            queries.append(cursor._query)
 
-        for part in describe(self._merged(call.sql, call.parameters)).parts:
+        def run(part: str) -> None:
             self.execute(part, None, cursor, send, is_many=call.is_many)
             counts.append(cursor._rowcount)
+
+        parts = describe(self._merged(call.sql, call.parameters)).parts
+        if call.info.has_control:
+            self._check_syntax(call)
+            self._run_with_control(parts, run)
+        else:
+            for part in parts:
+                run(part)
         cursor._results = results
         cursor._select_current_result(0)
         cursor._rowcount = counts[0]  # the result of a large statement does not have it
-        cursor._query.query = b";".join(texts)  # what Django logs
+        cursor._query.query = b";".join(each.query for each in queries)  # what Django logs
+
+    def _run_with_control(self, parts: tuple[str, ...], run: Callable[[str], None]) -> None:
+        """As in PostgreSQL, statements outside an explicit transaction form an implicit one, which BEGIN can adopt."""
+        is_implicit = False
+        try:
+            for part in parts:
+                info = describe(part)
+                if info.kind not in CONTROL:
+                    if self.in_autocommit:
+                        self.ensure_open()
+                        is_implicit = True
+                elif is_implicit and (info.chains or info.savepoint):
+                    self.rollback()  # so that PostgreSQL reports that it needs an explicit transaction
+                run(part)
+                if info.kind in CONTROL:
+                    is_implicit = False
+            if is_implicit:
+                self.commit()
+        finally:
+            if is_implicit:
+                self.rollback()
 
     def _send_in_savepoint(self, name: str, call: Call) -> None:
         """An error must abort the enclosing transaction or savepoint, because that releases its locks."""
@@ -307,32 +395,75 @@ class StatementInterceptor(Transaction):
             raise
 
     def _run_code(self, call: Call) -> None:
-        """Capture the rows that the code writes. If it changes the schema, replay the statement on every host."""
+        """Capture the rows that the code writes. If it changes the schema, restart it as a schema statement."""
         self.router.setting_names |= settings.own_names(call.sql, call.parameters)
         self.may_write = self.ran_code = True
         if isinstance(call.cursor, psycopg.ServerCursor) or call.info.word == "DECLARE":  # it runs as rows are fetched
             self._send_call(self.session, call)
             return
-        before = self.execute_internally(f"SAVEPOINT raftlog_code; {EFFECTS_OF_CODE}")
+        session = self.session
+        begin = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
+        before = Counts(*session.run(begin)[0][0])
         self._send_in_savepoint("raftlog_code", call)
-        if self.execute_internally(EFFECTS_OF_CODE) != before:
-            self.execute_internally("ROLLBACK TO raftlog_code; RELEASE raftlog_code")
-            self._change_schema(call)
+        after = Counts(*session.run(COUNT)[0][0])
+        if after.not_replicated != before.not_replicated:
+            session.run(_UNDO_CODE)
+            self._refuse_and_abort(_NOT_REPLICATED)
+        refreshed = self._refreshed_by_code() if after.compared != before.compared else []
+        if refreshed is None or after.unreadable != before.unreadable:
+            session.run(_UNDO_CODE)
+            self._replicate_as_sql(call)
+            return
+        if after.is_read_only and not before.is_read_only:  # releasing the savepoint would undo that
+            session.run("CLOSE raftlog_before")
+            self.listens.append(("raftlog_code", ""))
+            self.may_be_read_only = True
         else:
-            self.execute_internally("RELEASE raftlog_code")
+            session.run("CLOSE raftlog_before; RELEASE raftlog_code")
+        for view in refreshed:
+            self._note_refresh(view)
+
+    def _refreshed_by_code(self) -> list[Refilled] | None:
+        """Return the views that code has refreshed, or None if its captured rows cannot describe its other effects."""
+        session = self.session
+        (old,), (new,), ((has_temporary,),) = session.run(
+            f"FETCH raftlog_before; {STATE}; SELECT pg_my_temp_schema() <> 0"
+        )
+        before, after = CatalogState(*old), CatalogState(*new)
+        session.has_temporary = has_temporary
+        refilled = catalog_changes.refilled(session.cursor, before, after)
+        views = [each for each in refilled if each.is_view]
+        if after.permanent == before.permanent and (views == refilled or not session.run(_HIDES_ROWS)[0][0][0]):
+            return views
+        if after.temporary != before.temporary or session.run(catalog_changes.USES_TEMPORARY)[0][0][0]:
+            session.run(_UNDO_CODE)
+            raise NotReplicable(_MIXED)
+        return None
+
+    def _note_refresh(self, view: Refilled) -> None:
+        """Have every host refresh a materialized view, after the rows captured so far."""
+        session = self.session
+        own_settings = settings.read(session.cursor, self.router.setting_names)
+        own_settings.pop("role", None)  # the code may have had another, and the view's query runs as its owner anyway
+        self.altered = self.altered or Altering(session)
+        self.altered.note_refreshed(view.oid)
+        sql = f"REFRESH MATERIALIZED VIEW {view.sql_name} WITH {'DATA' if view.is_populated else 'NO DATA'}"
+        session.capture.note(Statement(sql, [], own_settings))
 
     def _change_schema(self, call: Call) -> None:
-        """Run a statement that every other host will also run, unless it is about temporary objects."""
+        may_be_temporary = self.session.has_temporary or call.info.names_temporary
+        if not (may_be_temporary and self._changes_temporary(call)):
+            self._replicate_as_sql(call)
+
+    def _replicate_as_sql(self, call: Call) -> None:
+        """Run a statement that every other host will also run."""
+        if call.info.runs_prepared:
+            raise NotReplicable(_PREPARED_ELSEWHERE)
         session, capture = self.session, self.session.capture
         text = self._merged(call.sql, call.parameters)
         call = call._replace(sql=replayable(text) if call.info.word == "REFRESH" else text, parameters=None)
         capture.before_statement()
         self.altered = self.altered or Altering(session)
-        may_be_temporary = (
-            session.has_temporary or call.info.kind is not StatementKind.SCHEMA or call.info.names_temporary
-        )
-        if may_be_temporary and self._changes_temporary(call):
-            return
         own_settings = settings.read(session.cursor, self.router.setting_names)
         with self.altered.statement(text), capture.paused():
             self._send_call(session, call._replace(sql=text))
@@ -346,19 +477,19 @@ class StatementInterceptor(Transaction):
         """Abort the transaction if other hosts could not maintain an object that it has made."""
         for sql, refusal in _REFUSED_OBJECTS.items():
             for (name,) in settings.query(self.session.cursor, sql):
-                with suppress(errors.RaiseException):
-                    self.session.run(_ABORT)
-                raise NotReplicable(f"{name} {refusal}")
+                self._refuse_and_abort(f"{name} {refusal}")
 
     def _changes_temporary(self, call: Call) -> bool:
         """Try a statement, and keep its effects if it changes only temporary objects. Raises NotReplicable."""
         session = self.session
-        session.run("SAVEPOINT raftlog_temporary")
-        ((temporary, others, names),) = settings.query(session.cursor, _OBJECTS)
-        self._send_in_savepoint("raftlog_temporary", call)
-        ((temporary_after, others_after, names_after),) = settings.query(session.cursor, _OBJECTS)
-        uses_temporary = temporary != temporary_after or not call.info.words.isdisjoint([*names, *names_after])
-        if uses_temporary and others == others_after:
+        before = CatalogState(*session.run(f"SAVEPOINT raftlog_temporary; {STATE}")[0][0])
+        self._send_in_savepoint(
+            "raftlog_temporary", call._replace(sql=self._merged(call.sql, call.parameters), parameters=None)
+        )
+        after = CatalogState(*session.run(STATE)[0][0])
+        names = [*before.temporary_names, *after.temporary_names]
+        uses_temporary = before.temporary != after.temporary or not call.info.words.isdisjoint(names)
+        if uses_temporary and before.permanent == after.permanent and not after.changed_relations(before):
             session.run("RELEASE raftlog_temporary")
             self.may_pin = session.has_temporary = True
             return True
@@ -399,6 +530,8 @@ class StatementInterceptor(Transaction):
         info = describe(self._text(query))
         if info.refusal:
             raise NotReplicable(info.refusal)
+        if info.word != "COPY":  # psycopg would run it before it complains
+            raise NotReplicable("cursor.copy() takes a single COPY statement; run anything else with cursor.execute()")
         is_alone = self.in_autocommit
         with self.request():
             if is_alone and info.kind is StatementKind.READ and self._outside(info):
@@ -506,7 +639,9 @@ class StatementInterceptor(Transaction):
 
     def _names_temporary(self, info: StatementInfo) -> bool:
         session = self.router.last
-        return session.has_temporary and not info.words.isdisjoint(settings.query(session.cursor, _OBJECTS)[0][2])
+        if not session.has_temporary:
+            return False
+        return not info.words.isdisjoint(CatalogState(*session.run(STATE)[0][0]).temporary_names)
 
     def _run_as_schema(self, call: Call, sql: str) -> None:
         info = replace(describe(sql), kind=StatementKind.SCHEMA)

@@ -297,7 +297,10 @@ REFUSED = [
     ("CREATE DATABASE other", "the server"),
     ("CREATE ROLE somebody", "the server"),
     ("SELECT lo_create(0)", "large objects"),
-    ("INSERT INTO worded VALUES ('a', 1); COMMIT; INSERT INTO worded VALUES ('b', 1)", "use atomic"),
+    ("DO $$ BEGIN PERFORM lo_create(0); END $$", "large object"),
+    ("DO $$ BEGIN CREATE ROLE somebody; END $$", "a role"),
+    ("PREPARE one AS SELECT 1; CREATE TABLE t AS EXECUTE one", "prepared statement"),
+    ("PREPARE two AS SELECT 1 INTO t; EXECUTE two", "prepared statement"),
 ]
 
 

@@ -53,7 +53,7 @@ def test_several_statements_are_logged_as_they_were_given(database):
 
 def test_several_statements_are_one_transaction_with_all_their_results(database):
     def results(sql, *params):
-        """The rows of each statement, or how many rows it changed. BEGIN and COMMIT have no result."""
+        """The rows of each statement, or how many rows it changed."""
         with database.connection.cursor() as cursor:
             cursor.execute(sql, params or None)
             found = [cursor.fetchall() if cursor.description else cursor.rowcount]
@@ -71,7 +71,7 @@ def test_several_statements_are_one_transaction_with_all_their_results(database)
         "FROM worded; UPDATE worded SET n = 7", "a;'"
     ) == [[("a;'",)], -1, 1, 1]  # fmt: skip
     assert len(database.entries) == before + 1
-    assert results("BEGIN; DELETE FROM made; DELETE FROM worded; COMMIT") == [1, 1]
+    assert results("BEGIN; DELETE FROM made; DELETE FROM worded; COMMIT") == [-1, 1, 1, -1]
     with transaction.atomic(database.alias):
         assert results("SET LOCAL raftlog_test.who = 'me'; SELECT current_setting('raftlog_test.who')")[1] == [("me",)]
 

@@ -104,6 +104,12 @@ class Altering:
                 filled.add(oid)
         self._note_rows(words, before, filled, reshaped)
 
+    def note_refreshed(self, oid: int) -> None:
+        """Stored code has refreshed this materialized view, whose query may have other results on each host."""
+        self._old_names.setdefault(oid, self._name(self._states()[oid]))
+        self._changed.add(oid)
+        self._computed[oid] = 0
+
     def _note_rows(self, words: Words, before: dict[int, _State], filled: set[int], reshaped: set[int]) -> None:
         """A statement has written rows into the tables `filled`, and changed the columns of those in `reshaped`."""
         self._changed |= filled | reshaped

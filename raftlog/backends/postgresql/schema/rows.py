@@ -23,6 +23,7 @@ from raftlog.state_machine.transactions.table_schema import quoted
 _NOT_VALID: Final = b"""
 SELECT conname, pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint') FROM pg_constraint
 WHERE conrelid = to_regclass(%s) AND contype IN ('c', 'n') AND NOT convalidated AND coninhcount = 0"""
+_IS_POPULATED: Final = "SELECT relispopulated FROM pg_class WHERE oid = to_regclass(%s)"
 
 
 class TableRows:
@@ -36,6 +37,8 @@ class TableRows:
         return self._schema.find(name)
 
     def images(self, table_schema: PostgreSQLTable, *, in_order: bool = False) -> Iterator[Image]:
+        if table_schema.is_view and not self._cursor.execute(_IS_POPULATED, (table_schema.sql_name,)).fetchall()[0][0]:
+            return  # it was created or refreshed WITH NO DATA, and cannot be read
         order = ""
         if in_order:
             key = (

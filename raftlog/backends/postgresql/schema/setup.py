@@ -17,6 +17,7 @@ import psycopg
 from raftlog.backends.postgresql.capture import effects, notifications, sequences, triggers
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
 from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.schema import catalog_changes
 from raftlog.backends.postgresql.sql import rewriting
 
 # An advisory lock for the connection that creates the tables, or that applies its own entries.
@@ -24,14 +25,6 @@ ADVISORY_KEY: Final = 0x7261_6674_6C6F_6701
 
 ENTER_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
     f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
-)
-
-# Counts the catalog rows that the transaction has written, which every schema change increases.
-EFFECTS_OF_CODE: Final = (
-    "SELECT sum(pg_stat_get_xact_tuples_inserted(oid) + pg_stat_get_xact_tuples_updated(oid) "
-    "+ pg_stat_get_xact_tuples_deleted(oid)) FROM unnest('{pg_class,pg_proc,pg_type,pg_attribute,pg_constraint,"
-    "pg_trigger,pg_index,pg_namespace,pg_enum,pg_rewrite,pg_policy,pg_attrdef,pg_sequence,pg_extension,"
-    "pg_description}'::regclass[]) AS oid"
 )
 
 # Fails a statement whose result is not the predicted one (apply/pipeline.py).
@@ -65,7 +58,7 @@ REVOKE ALL ON ALL FUNCTIONS IN SCHEMA raftlog FROM PUBLIC;
 GRANT USAGE ON SCHEMA raftlog TO PUBLIC;
 GRANT EXECUTE ON FUNCTION
     raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
-    raftlog.pg_notify, raftlog.rewritten,
+    raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
     raftlog.enter, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release
 TO PUBLIC"""
 # Not the results of commands.
@@ -122,6 +115,7 @@ def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
         *gate.objects(schema),
         *sequences.FUNCTIONS,
         *effects.FUNCTIONS,
+        *catalog_changes.FUNCTIONS,
         *rewriting.STATEMENTS,
         notifications.FUNCTION,
         _MISPREDICTED,

@@ -5,6 +5,7 @@ Descriptions are immutable, so all threads share them.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
@@ -16,14 +17,27 @@ from raftlog.state_machine.tokens import TokenKind, Words, postgresql_statements
 
 _KINDS: Final = {
     **KINDS,
-    **dict.fromkeys(("MERGE", "TRUNCATE", "EXECUTE"), StatementKind.WRITE),
+    **dict.fromkeys(("MERGE", "TRUNCATE"), StatementKind.WRITE),
     **dict.fromkeys(("COMMENT", "GRANT", "REVOKE", "REFRESH", "SECURITY", "REASSIGN", "IMPORT"), StatementKind.SCHEMA),
-    **dict.fromkeys(("DO", "CALL"), StatementKind.CODE),
+    # Only these may run on a host's own copy. A keyword that is not listed, such as DO or EXECUTE, means CODE.
+    **dict.fromkeys(("SELECT", "VALUES", "TABLE", "SHOW", "FETCH", "MOVE", "LOAD"), StatementKind.READ),
+    # These return no rows and write none, but need the primary.
+    **dict.fromkeys(("DECLARE", "CLOSE", "PREPARE", "DEALLOCATE", "LOCK", "NOTIFY"), StatementKind.READ),
     "START": StatementKind.BEGIN,
     "ABORT": StatementKind.ROLLBACK,
     **dict.fromkeys(("SET", "RESET", "LISTEN", "UNLISTEN", "DISCARD"), StatementKind.SESSION),
     **dict.fromkeys(("VACUUM", "ANALYZE", "ANALYSE", "REINDEX", "CLUSTER", "CHECKPOINT"), StatementKind.MAINTENANCE),
 }
+_MODE: Final = (
+    "(ISOLATION LEVEL (SERIALIZABLE|REPEATABLE READ|READ COMMITTED|READ UNCOMMITTED)"
+    "|READ ONLY|READ WRITE|(NOT )?DEFERRABLE)"
+)
+_BEGIN: Final = re.compile(f"(BEGIN( WORK| TRANSACTION)?|START TRANSACTION)(?P<modes> {_MODE}(( ,)? {_MODE})*)?")
+_END: Final = re.compile("(COMMIT|END|ROLLBACK|ABORT)( WORK| TRANSACTION)?( AND( NO)? CHAIN)?")
+# raftlog carries these statements out itself, so it must understand each of their words. Otherwise they are OTHER.
+_GRAMMAR: Final = {StatementKind.BEGIN: _BEGIN, StatementKind.COMMIT: _END, StatementKind.ROLLBACK: _END}
+_SAVEPOINTS: Final = (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
+CONTROL: Final = (*_GRAMMAR, *_SAVEPOINTS, StatementKind.OTHER)
 
 # Django writes these words before a parenthesis. None of them can be a project's function.
 _NO_CODE: Final = frozenset(
@@ -73,7 +87,7 @@ _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FRO
 
 @dataclass(frozen=True, slots=True)
 class StatementInfo:
-    """Describes a single SQL statement. For StatementKind.SEVERAL only `refusal` and `parts` are meaningful."""
+    """Describes a single SQL statement. For StatementKind.SEVERAL only `refusal` and the last two fields count."""
 
     kind: StatementKind
     # The main keyword in uppercase. For WITH … INSERT it is INSERT.
@@ -81,6 +95,8 @@ class StatementInfo:
     # The reason for rejecting it, or "" if it is allowed.
     refusal: str = ""
     modes: str = ""  # what follows the keywords of a BEGIN
+    chains: bool = False  # a COMMIT or ROLLBACK with AND CHAIN
+    runs_prepared: bool = False  # it contains the EXECUTE of a prepared statement
     needs_primary: bool = False  # its own text locks, writes, notifies or reads the clock
     may_pin: bool = False  # it may leave something in its session, or remove it
     prevents_prepare: bool = False  # PostgreSQL cannot prepare a transaction after it
@@ -101,6 +117,7 @@ class StatementInfo:
     calls: frozenset[str] = frozenset()
     # The statements of a text of StatementKind.SEVERAL.
     parts: tuple[str, ...] = ()
+    has_control: bool = False  # the kind of one of them is in CONTROL
 
 
 @lru_cache(maxsize=4096)
@@ -109,6 +126,8 @@ def describe(sql: str) -> StatementInfo:
     parts = postgresql_statements(sql, tokens)
     if len(parts) > 1:
         return _several(parts)
+    while tokens and tokens[0].text == ";":  # empty statements
+        del tokens[0]
     words = Words(tokens)
     word = words[words.main_keyword()]
     refusal = _refusal(word, words)
@@ -119,14 +138,14 @@ def describe(sql: str) -> StatementInfo:
     }
     kind = _kind(word, words)
     is_notifying = kind is not StatementKind.SCHEMA and is_rewritten(words)
-    first_mode = 1 + (words[1] in ("WORK", "TRANSACTION"))
+    begin = _BEGIN.fullmatch(_phrase(words)) if kind is StatementKind.BEGIN else None
     return StatementInfo(
         kind=kind,
         word=word,
         refusal=refusal and f"{word} is refused: {refusal}",
-        modes=" ".join(words[at] for at in range(first_mode, len(words))).rstrip("; ")
-        if kind is StatementKind.BEGIN
-        else "",
+        modes=(begin and begin["modes"]) or "",
+        chains=kind in _GRAMMAR and words.has(("AND",), ("CHAIN",)),
+        runs_prepared=_runs_prepared(word, words),
         needs_primary=is_notifying or word in _PINNING or words.has(("FOR",), _LOCKS) or words.has(_WRITES + _CLOCKS),
         may_pin=word in _PINNING or any("advisory" in name and "xact" not in name for name in names.values()),
         prevents_prepare=words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
@@ -141,9 +160,7 @@ def describe(sql: str) -> StatementInfo:
         names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
         is_rewritten=is_notifying,
         is_concurrent=_concurrently(words) >= 0,
-        savepoint=_last_name(sql, words)
-        if kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
-        else "",
+        savepoint=_last_name(sql, words) if kind in _SAVEPOINTS else "",
         words=frozenset(names.values()),
         calls=frozenset(
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
@@ -153,25 +170,57 @@ def describe(sql: str) -> StatementInfo:
 
 def _several(parts: tuple[str, ...]) -> StatementInfo:
     found = [describe(part) for part in parts]
-    if (
-        found[0].kind is StatementKind.BEGIN and found[-1].kind is StatementKind.COMMIT
-    ):  # the text is one transaction anyway
-        parts, found = parts[1:-1], found[1:-1]
     refusal = next((info.refusal for info in found if info.refusal), "")
-    if any(info.kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK) for info in found):
-        refusal = "BEGIN, COMMIT and ROLLBACK among several statements are refused: use atomic()"
-    return StatementInfo(StatementKind.SEVERAL, refusal=refusal, parts=parts)
+    has_control = any(info.kind in CONTROL for info in found)
+    return StatementInfo(StatementKind.SEVERAL, refusal=refusal, parts=parts, has_control=has_control)
 
 
 def _kind(word: str, words: Words) -> StatementKind:
     if word == "COPY":
         direction = next((words[position] for position in words.at_top() if words[position] in ("FROM", "TO")), "")
         return StatementKind.WRITE if direction == "FROM" else StatementKind.READ
-    if word == "SELECT" and any(words[position] == "INTO" for position in words.at_top()):
-        return StatementKind.SCHEMA
+    if word == "EXPLAIN":  # with ANALYZE it runs its statement, and may create a table even if it is read-only
+        explained = _explained(words)
+        is_query = _kind(explained[explained.main_keyword()], explained) is StatementKind.READ
+        return StatementKind.READ if is_query else StatementKind.CODE
     if word == "ROLLBACK" and words.has(("TO",)):
         return StatementKind.ROLLBACK_TO
-    return _KINDS.get(word, StatementKind.READ)
+    kind = _KINDS.get(word, StatementKind.CODE) if _phrase(words) else StatementKind.READ
+    if kind in _GRAMMAR and not _GRAMMAR[kind].fullmatch(_phrase(words)):
+        return StatementKind.OTHER
+    if word in ("SELECT", "VALUES", "TABLE") and _may_select_into(words):
+        return StatementKind.SCHEMA if any(words[at] == "INTO" for at in words.at_top()) else StatementKind.CODE
+    return kind
+
+
+def _phrase(words: Words) -> str:
+    """Return the statement's keywords as one text, with a question mark for each string or quoted name."""
+    return " ".join(words[position] or "?" for position in range(len(words))).strip("; ")
+
+
+def _may_select_into(words: Words) -> bool:
+    """Whether a query has an INTO other than that of a common table expression which writes."""
+    return any(
+        words[at] == "INTO" and not (at >= 2 and words[at - 2] == "(" and words[at - 1] in ("INSERT", "MERGE"))
+        for at in range(len(words))
+    )
+
+
+def _explained(words: Words) -> Words:
+    """Return the statement that follows EXPLAIN and its options."""
+    start = words.find(("EXPLAIN",)) + 1
+    if words[start] == "(" and words[start + 1] not in ("SELECT", "VALUES", "TABLE", "WITH", "("):
+        start = words.behind_parentheses(start)
+    while words[start] in ("ANALYZE", "ANALYSE", "VERBOSE"):
+        start += 1
+    return Words(words.tokens[start:])
+
+
+def _runs_prepared(word: str, words: Words) -> bool:
+    if word == "EXPLAIN":
+        explained = _explained(words)
+        return _runs_prepared(explained[0], explained)
+    return word == "EXECUTE" or (word == "CREATE" and words.has(("AS",), ("EXECUTE",)))
 
 
 def _refusal(word: str, words: Words) -> str:

@@ -1,0 +1,110 @@
+"""A statement on a follower means what it means on one server (rules: transaction statements, stored code)."""
+
+from contextlib import closing
+
+import psycopg
+import pytest
+from django.db import DatabaseError
+
+from tests.backends.postgresql import Cluster, connect, settings
+
+TABLES = "CREATE TABLE note (id serial PRIMARY KEY)"
+ADD = "INSERT INTO note DEFAULT VALUES RETURNING id"
+MODES = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
+STATE = """
+SELECT relname,
+    CASE WHEN relispopulated THEN query_to_xml('TABLE ' || relname || ' ORDER BY 1', true, true, '')::text END
+FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'm') AND relname !~ '^raftlog'
+UNION ALL SELECT 'default privileges', defaclacl::text FROM pg_default_acl
+UNION ALL SELECT 'cast', castsource::regtype::text FROM pg_cast WHERE oid >= 16384
+UNION ALL SELECT 'operator', oprname FROM pg_operator WHERE oid >= 16384 ORDER BY 1"""
+
+
+def trigger(body):
+    return (
+        f"CREATE FUNCTION react() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$;"
+        "CREATE TRIGGER react AFTER INSERT ON note EXECUTE FUNCTION react()"
+    )
+
+
+SCRIPTS = {
+    "chains": [
+        *("BEGIN", ADD, "COMMIT AND CHAIN", ADD, "ROLLBACK AND CHAIN", ADD, "END WORK AND NO CHAIN"),
+        *("COMMIT AND CHAIN", "ABORT AND CHAIN"),
+        *("BEGIN ISOLATION LEVEL REPEATABLE READ, DEFERRABLE", ADD, "SET TRANSACTION READ ONLY", "COMMIT AND CHAIN"),
+        *(MODES, ADD, "COMMIT AND CHAIN", MODES, "ROLLBACK", MODES),
+    ],
+    "unknown words": [
+        *("BEGIN 'now'", "START", "BEGIN", ADD, "COMMIT LATER", "COMMIT", "BEGIN", 'ROLLBACK "it"', "ROLLBACK"),
+        *("BEGIN", "BEGIN READ ONLY", ADD, "BEGIN", "ROLLBACK", "; BEGIN", ADD, "; COMMIT;", "", ";"),
+    ],
+    "several statements": [
+        *(f"BEGIN READ ONLY; {ADD}; COMMIT", "ROLLBACK", f"BEGIN; {ADD}; COMMIT AND CHAIN", ADD, "ROLLBACK"),
+        *(f"{ADD}; COMMIT; {ADD}; SELECT 1 / 0", f"{ADD}; ROLLBACK; {ADD}", f"{ADD}; BEGIN; {ADD}", "ROLLBACK"),
+        *(f"{ADD}; SAVEPOINT s", f"{ADD}; COMMIT AND CHAIN", f"{ADD}; COMMIT; SELECT FROM FROM"),
+        *("BEGIN", f"BEGIN; {ADD}; COMMIT", "ROLLBACK", "BEGIN; SELECT 1 / 0", f"ROLLBACK; {ADD}"),
+    ],
+    "queries that create tables": [
+        "EXPLAIN ANALYZE CREATE TABLE a AS SELECT 1",
+        "EXPLAIN (ANALYZE, COSTS off) SELECT 2 INTO b",
+        "EXPLAIN ANALYZE VERBOSE CREATE MATERIALIZED VIEW c AS SELECT 3",
+        "EXPLAIN CREATE TABLE d AS SELECT 4",
+        "(SELECT 5 INTO e)",
+        "(SELECT 6 INTO f) UNION SELECT 7",
+    ],
+    "views without data": [
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM note WITH NO DATA",
+        *("TABLE total", "REFRESH MATERIALIZED VIEW total", "TABLE total"),
+        *("REFRESH MATERIALIZED VIEW total WITH NO DATA", "ALTER MATERIALIZED VIEW total RENAME TO other"),
+    ],
+    "a trigger that refreshes a view": [
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM note; CREATE UNIQUE INDEX ON total (count)",
+        *(trigger("REFRESH MATERIALIZED VIEW total"), ADD, ADD, "TABLE total"),
+        *("BEGIN", ADD, "SAVEPOINT s", ADD, "ROLLBACK TO s", "COMMIT", "DROP FUNCTION react CASCADE"),
+        *(trigger("REFRESH MATERIALIZED VIEW CONCURRENTLY total"), ADD, ADD),
+    ],
+    "a trigger that truncates": [
+        *("CREATE TABLE copied (id int)", trigger("TRUNCATE copied; INSERT INTO copied TABLE note"), ADD, ADD),
+    ],
+    "a trigger with a temporary table": [
+        trigger("CREATE TEMP TABLE t (a text PRIMARY KEY); COMMENT ON TABLE t IS 'scratch'; DROP TABLE t"),
+        *(ADD, ADD),
+    ],
+    "code that changes other catalogs": [
+        "DO $$ BEGIN ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC; END $$",
+        "DO $$ BEGIN CREATE CAST (note AS int) WITH INOUT; END $$",
+        "DO $$ BEGIN CREATE OPERATOR <+> (FUNCTION = int4pl, LEFTARG = int, RIGHTARG = int); END $$",
+        "CREATE MATERIALIZED VIEW total AS SELECT 1; CREATE TABLE dropped ()",
+        "DO $$ BEGIN ALTER MATERIALIZED VIEW total RENAME TO other; END $$",
+        "DO $$ BEGIN DROP TABLE dropped; END $$",
+    ],
+    "code that makes the transaction read-only": [
+        *("BEGIN", ADD, "DO $$ BEGIN SET TRANSACTION READ ONLY; END $$", MODES, "COMMIT"),
+        *("BEGIN", "DO $$ BEGIN SET TRANSACTION READ ONLY; END $$", ADD, "COMMIT"),
+    ],
+}
+
+
+def outcome(cursor, sql):
+    """Return the rows of each statement, or the SQLSTATE."""
+    try:
+        cursor.execute(sql)
+        found = [cursor.fetchall() if cursor.description else None]
+        while cursor.nextset():
+            found.append(cursor.fetchall() if cursor.description else None)
+    except (DatabaseError, psycopg.Error) as error:
+        return getattr(error.__cause__ or error, "sqlstate", error)
+    return None if sql.startswith("EXPLAIN") else found
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_a_script_ends_as_on_the_stock_backend(django_db_blocker, name):
+    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as cluster, connect(settings(2, TABLES)) as stock:
+        follower = cluster.hosts[1].connection
+        for sql in SCRIPTS[name]:
+            with follower.cursor() as cursor:
+                assert outcome(cursor, sql) == outcome(stock.cursor(), sql), sql
+            assert follower.connection.info.transaction_status == stock.info.transaction_status, sql
+        cluster.assert_equal()
+        for host in cluster.hosts:
+            assert host.replica.connection.execute(STATE).fetchall() == stock.execute(STATE).fetchall()
