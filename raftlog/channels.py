@@ -34,7 +34,7 @@ from django.contrib.auth import get_permission_codename
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
-from raftlog.client.changes import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes
+from raftlog.client.changes import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes, names_in_feed
 from raftlog.exceptions import ChangeFeedOff
 from raftlog.log_fields import log_fields
 
@@ -209,7 +209,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
 
     async def _confirm_subscription(self, index: int, models: Mapping[str, type[Model]]) -> None:
         """Announce that changes after `index` follow. The browser uses it as `since` if it must reconnect first."""
-        labels = sorted(model._meta.label_lower for model in models.values())
+        labels = sorted({model._meta.label_lower for model in models.values()})
         await self._send_json({"type": "subscribed", "index": index, "models": labels})
 
     async def _send_json(self, message: dict[str, Any]) -> None:
@@ -239,7 +239,7 @@ def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:
         wanted = _decoder.decode(text)
     except (msgspec.MsgspecError, RecursionError) as error:
         raise ValueError(f'send {{"subscribe": ["app.model"]}}: {error}') from None
-    return {model._meta.db_table: model for model in map(_model, wanted.subscribe)}, wanted.since
+    return {name: model for model in map(_model, wanted.subscribe) for name in names_in_feed(model)}, wanted.since
 
 
 def _model(label: str) -> type[Model]:

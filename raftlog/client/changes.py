@@ -27,6 +27,7 @@ from raftlog.exceptions import ChangeFeedOff, InsideTransaction
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, staleness
 from raftlog.state_machine.metadata.changes import NAMES, Group, Stretch, read_feed
+from raftlog.state_machine.transactions.table_schema import quoted
 
 logger = logging.getLogger("raftlog.feed")
 
@@ -299,7 +300,7 @@ def changes(
         ChangeFeedOff: The change feed is disabled on this host.
         InsideTransaction: The feed was read inside `atomic()`.
     """
-    of_models = (each._meta.db_table for model in models for each in (model, *model._meta.all_parents))
+    of_models = (name for model in models for each in (model, *model._meta.all_parents) for name in names_in_feed(each))
     feed = ChangeFeed(since, frozenset(tables).union(of_models), timeout, progress)
     if since is None and not _is_async():
         feed.begin()
@@ -314,11 +315,17 @@ def _is_async() -> bool:
     return True
 
 
+def names_in_feed(model: type[models.Model]) -> list[str]:
+    """Return the names that a model's table may have. On PostgreSQL, the feed quotes one that contains a dot."""
+    table = model._meta.db_table
+    return [table, quoted(table)] if "." in table else [table]
+
+
 @functools.cache
 def models_by_table() -> dict[str, type[models.Model]]:
     """Return the models by table name. Call this only once the app registry is ready."""
     found = apps.get_models(include_auto_created=True)
-    return {model._meta.db_table: model for model in found if not model._meta.proxy}
+    return {name: model for model in found if not model._meta.proxy for name in names_in_feed(model)}
 
 
 def rows_of(groups: Iterable[Group], tables: frozenset[str]) -> tuple[ChangedRow, ...]:

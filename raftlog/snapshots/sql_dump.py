@@ -1,8 +1,9 @@
 """Loads the SQL of pg_dump through an open transaction, so that the caller decides whether it commits.
 
-The dump is adapted in three ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
-are kept. Finally, the project's schemas stay visible to functions, because pg_dump clears `search_path`, which breaks
-any CHECK, index or generated column whose function calls another by an unqualified name.
+The dump is adapted in four ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
+are kept. Rows are loaded even if a CHECK constraint rejects them by now (rule: repeated checks). Finally, the project's
+schemas stay visible to functions, because pg_dump clears `search_path`, which breaks any CHECK, index or generated
+column whose function calls another by an unqualified name.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import psycopg
 
 from raftlog.snapshots.file import Progress
 from raftlog.snapshots.hooks import PartReader
+from raftlog.state_machine import check_constraints
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA
 from raftlog.state_machine.tokens import TokenKind, postgresql_tokens
 
@@ -36,6 +38,9 @@ FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
 WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p.prokind = 'f'
     AND NOT EXISTS (SELECT 1 FROM unnest(p.proconfig) AS setting WHERE setting LIKE 'search\\_path=%')
     AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"""
+_OWN_TABLES: Final = """
+SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND c.relkind = 'r'"""
 
 
 def heading(name: str, kind: str) -> bytes:
@@ -46,7 +51,11 @@ def heading(name: str, kind: str) -> bytes:
 @contextlib.contextmanager
 def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress) -> Iterator[None]:
     """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
-    with path.open("rb") as file, gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump:
+    with (
+        path.open("rb") as file,
+        gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump,
+        contextlib.ExitStack() as until_loaded,
+    ):
         functions: list[str] | None = None
         for kind, name, sql in _objects(dump):
             if kind == PREAMBLE.encode():
@@ -59,10 +68,14 @@ def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress
                 if functions is None and name != EXTENSION_ROWS.encode():
                     functions = [function for (function,) in connection.execute(_OWN_FUNCTIONS)]
                     _alter(connection, functions, "SET search_path FROM CURRENT")
+                    tables = [oid for (oid,) in connection.execute(_OWN_TABLES)]
+                    until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
                 with connection.cursor() as cursor, cursor.copy(sql) as copy:
                     for block in _rows(dump):
                         copy.write(block)
                         on_progress(file.tell(), size)
+            elif kind == b"CHECK CONSTRAINT":  # it follows the rows if it is NOT VALID, or if it depends on its table
+                check_constraints.run_statement(connection.cursor(), sql.decode())
             elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
                 connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
             else:

@@ -24,20 +24,20 @@ UNFINISHED_INDEX: Final = "raftlog_unfinished_"
 
 _POSTGRESQL: Final = f"""
 SELECT attname::text, quote_ident(attname) FROM pg_attribute
-WHERE attrelid = %(table)s::regclass AND attgenerated <> '' AND NOT attisdropped
+WHERE attrelid = %(table)s AND attgenerated <> '' AND NOT attisdropped
 UNION ALL
 SELECT format('index %%s, part %%s', c.relname, part), format(
     'CASE WHEN %%s THEN %%s END', coalesce(pg_get_expr(indpred, indrelid), 'true'),
     CASE part WHEN 0 THEN 'true' ELSE pg_get_indexdef(indexrelid, part, false) END)
 FROM pg_index JOIN pg_class c ON c.oid = indexrelid, generate_series(0, indnkeyatts) AS part
-WHERE indrelid = %(table)s::regclass AND CASE part WHEN 0 THEN indpred IS NOT NULL ELSE indkey[part - 1] = 0 END
+WHERE indrelid = %(table)s AND CASE part WHEN 0 THEN indpred IS NOT NULL ELSE indkey[part - 1] = 0 END
     AND NOT starts_with(c.relname, '{UNFINISHED_INDEX}')"""
 _VIRTUAL, _STORED = 2, 3  # generated columns in PRAGMA table_xinfo
 _EXPRESSION: Final = -2  # in position of a column's number in PRAGMA index_xinfo
 
 
-def computed_by_postgresql(cursor: Any, table: str) -> dict[str, str]:
-    """Return the SQL of each value computed from a row, by label. `table` is quoted and schema-qualified."""
+def computed_by_postgresql(cursor: Any, table: int) -> dict[str, str]:
+    """Return the SQL of each value computed from a row, by label. `table` is an OID."""
     return dict(sorted(cursor.execute(_POSTGRESQL, {"table": table}).fetchall()))
 
 

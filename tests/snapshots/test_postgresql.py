@@ -88,6 +88,27 @@ def test_a_snapshot_takes_rows_schema_versions_and_keys_back_under_an_open_conne
     assert rows == 0
 
 
+def test_rows_that_violate_a_check_by_now_are_restored_with_that_check(database, tmp_path):
+    stand_at(database, 7)
+    log_for(ALIAS).observers.clear()
+    database.run("""
+        CREATE FUNCTION is_known(int) RETURNS bool LANGUAGE sql AS 'SELECT $1 IN (SELECT rank FROM parent)';
+        CREATE DOMAIN known AS int CHECK (is_known(VALUE));
+        CREATE TABLE "50%.off" (a int CHECK (is_known(a)), b known);
+        CREATE FUNCTION is_new(int) RETURNS bool RETURN $1 NOT IN (SELECT a FROM "50%.off");
+        ALTER TABLE "50%.off" ADD CHECK (is_new(a));
+        INSERT INTO "50%.off" VALUES (1, 1);
+        ALTER TABLE "50%.off" ADD CHECK (a > 5) NOT VALID;
+        ALTER DOMAIN known ADD CHECK (VALUE > 5) NOT VALID;
+        DELETE FROM parent""")
+    checks = "SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE contype = 'c' ORDER BY 1"
+    before = database.run(checks)
+    snapshot_of(tmp_path / "snapshot")
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert database.run('TABLE "50%.off"') == [(1, 1)]
+    assert database.run(checks) == before
+
+
 def test_a_database_from_a_snapshot_can_have_a_snapshot_of_its_own(database, tmp_path):
     """Make a snapshot of a database that was itself installed from one."""
     stand_at(database, 7)

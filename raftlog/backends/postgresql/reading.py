@@ -14,13 +14,14 @@ from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.versions import Versions
-from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields
+from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields, record
 from raftlog.backends.postgresql.locks.gate import begin_consistent
+from raftlog.backends.postgresql.schema.column_types import identifier
+from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
-from raftlog.state_machine.transactions.table_schema import quoted
 
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -64,7 +65,7 @@ class Snapshot(BaseSnapshot):
     def __init__(self, cursor: psycopg.Cursor[Any], schema: Schema) -> None:
         super().__init__(schema, Versions(Pipeline(cursor.connection), schema.project_schema))
         self._cursor = cursor
-        self._has_versions = self._value(f"SELECT to_regclass('{self._versions.own}raftlog_tables') IS NOT NULL")
+        self._has_versions = self._value("SELECT to_regclass(%s) IS NOT NULL", schema.sql_name("raftlog_tables"))
         if self._has_versions:
             schema.refresh_to(self._versions.positions().last_schema)
         else:
@@ -75,8 +76,8 @@ class Snapshot(BaseSnapshot):
         index: int = self._value(f"SELECT applied_index FROM {self._versions.own}raftlog_appliedindex")
         return index
 
-    def _value(self, sql: str) -> Any:
-        row = self._cursor.execute(sql.encode()).fetchone()
+    def _value(self, sql: str, *parameters: object) -> Any:
+        row = self._cursor.execute(sql.encode(), parameters).fetchone()
         assert row is not None
         return row[0]
 
@@ -104,45 +105,32 @@ class Snapshot(BaseSnapshot):
         return self._versions.table(table).changed  # rows have no versions of their own
 
     def _computed(self, table_schema: PostgreSQLTable) -> dict[str, str]:
-        return {} if table_schema.is_view else computed_by_postgresql(self._cursor, table_schema.sql_name)
+        return {} if table_schema.is_view else computed_by_postgresql(self._cursor, table_schema.oid)
 
     def _images(
         self, table_schema: PostgreSQLTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> Iterator[Image]:
         """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
-        key = (
-            table_schema.image_text
-            if table_schema.hidden_key
-            else f"({', '.join(table_schema.names(table_schema.key, 'raftlog_row.'))})"
-        )
-        parameters: list[Any] = []
-        for _, bound in bounds:
-            parameters += table_schema.key_parameters([bound]) if table_schema.hidden_key else bound
-        conditions = [f"{key} {operator} {self._bound(table_schema)}" for operator, _ in bounds]
-        where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
-        last = "" if table_schema.hidden_key else f"LIMIT {limit}"
-        order = key if table_schema.hidden_key else key[1:-1]
-        rows = f"FROM ONLY {table_schema.sql_name} AS raftlog_row {where} ORDER BY {order} {last}"
-        if not computed:
-            found = self._cursor.execute(f"SELECT {table_schema.as_text()} {rows}".encode(), parameters or None)
-            return (table_schema.image(literal) for (literal,) in found)
-        # An index may pass the whole row to a function, under the table's name.
-        (name,) = self._cursor.execute(
-            "SELECT relname FROM pg_class WHERE oid = %s::regclass", (table_schema.sql_name,)
-        )
-        values = f"SELECT ROW({', '.join(computed)})::text FROM (SELECT raftlog_row.*) AS {quoted(name[0])}"
-        sql = f"SELECT {table_schema.as_text()}, ({values.replace('%', '%%') if parameters else values}) {rows}"
-        both = self._cursor.execute(sql.encode(), parameters or None).fetchall()
-        return (table_schema.image(literal) + fields(more) for literal, more in both)
-
-    def _bound(self, table_schema: PostgreSQLTable) -> str:
         if table_schema.hidden_key:
-            return "%s"
-        return f"({', '.join(f'%s::text::{table_schema.types[position]}' for position in table_schema.key)})"
+            key, bound, last = table_schema.image_text, "%s", ""
+            parameters = [record(values) for _, values in bounds]
+        else:
+            key = ", ".join(map(table_schema.comparable_column, table_schema.key))
+            bound = ", ".join(table_schema.types[position].to_compare("%s") for position in table_schema.key)
+            last = f"LIMIT {limit}"
+            parameters = [value for _, values in bounds for value in values]
+        where = " AND ".join(f"({key}) {operator} ({bound})" for operator, _ in bounds) or "true"
+        rows = f"FROM {table_schema.rows} WHERE {where} ORDER BY {key} {last}"
+        if not computed:
+            found = self._cursor.execute(f"SELECT {table_schema.image_text} {rows}".encode(), parameters)
+            return (table_schema.parse_image(text) for (text,) in found)
+        # An index may pass the whole row to a function, under the table's name.
+        name = identifier(self._value("SELECT relname FROM pg_class WHERE oid = %s", table_schema.oid))
+        expressions = ", ".join(computed).replace("%", "%%")
+        values = f"SELECT ROW({expressions})::text FROM (SELECT raftlog_row.*) AS {name}"
+        both = self._cursor.execute(f"SELECT {table_schema.image_text}, ({values}) {rows}".encode(), parameters)
+        return (table_schema.parse_image(text) + fields(more) for text, more in both.fetchall())
 
     def _image(self, table_schema: PostgreSQLTable, key: list[Any]) -> list[Any] | None:
-        parameters = table_schema.key_parameters([key])
-        found = self._cursor.execute(table_schema.select_by_key().encode(), parameters).fetchall()
-        if not found:
-            return None
-        return list(key) if table_schema.hidden_key else list(table_schema.image(found[0][1]))
+        found = TableRows(self._cursor, self._schema).find(table_schema, [key])
+        return list(found[0].image) if found else None

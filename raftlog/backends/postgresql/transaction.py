@@ -22,6 +22,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.sql import quote
 
 from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
+from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
 from raftlog.backends.postgresql.locks import gate
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
@@ -47,7 +48,6 @@ from raftlog.state_machine.metadata.changes import ChangeCollector
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import as_sum, row_number
 from raftlog.state_machine.transactions.fragments import FRAGMENTS_EXPIRED
-from raftlog.state_machine.transactions.step_builder import StepBuilder
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
@@ -404,7 +404,7 @@ class Transaction(BaseTransaction):
 
     def _write_set(self, gid: str, final: FinalState) -> WriteSet:
         changes, table_schemas = self.session.capture.parse(final.counts)
-        builder, summary = StepBuilder(table_schemas), _Summary(table_schemas)
+        builder, summary = NetStepBuilder(table_schemas, self.session.schema.default_path), _Summary(table_schemas)
         builder.add_all(summary.adding(changes))
         if final.sequences:
             positions = msgspec.json.decode(final.sequences, type=list[tuple[str, int, bool]])

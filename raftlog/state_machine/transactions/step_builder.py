@@ -34,7 +34,6 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 PART_BYTES: Final = 2 << 20  # the memory that the changes of one part take, by size_of()
-OLD_ROW_BYTES: Final = 32 << 10  # of old images in one entry. Beyond this, reading them costs less than sending them
 
 
 def size_of(change: Captured) -> int:
@@ -76,7 +75,6 @@ class StepBuilder:
         self._mergeable: dict[tuple[Any, ...], tuple[tuple[int, ...] | None, list[Any]]] = {}
         # (table, key) of each row that this write set has changed. Its next change needs no hash of the old row.
         self._touched: set[tuple[Any, ...]] = set()
-        self._old_row_bytes = 0
         self.changes_anything = False  # False if every update set existing values, so no entry is needed
 
     def add_all(self, captured: Iterable[Captured]) -> None:
@@ -193,14 +191,7 @@ class StepBuilder:
         if type(last) is Deletes and last.table == table:
             last.rows.append(change)
         else:
-            self.steps.append(last := Deletes(table, [change]))
-        self._add_old(last, table_schema, values)
-
-    def _add_old(self, step: Updates | Deletes, table_schema: TableSchema, image: Sequence[Any]) -> None:
-        if table_schema.sends_old_rows and self._old_row_bytes <= OLD_ROW_BYTES:
-            self._old_row_bytes += sum(map(length_hint, image), len(image))
-            if self._old_row_bytes <= OLD_ROW_BYTES:
-                step.old.append(tuple(image))
+            self.steps.append(Deletes(table, [change]))
 
     def _update(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
         width = len(table_schema.columns)
@@ -223,8 +214,7 @@ class StepBuilder:
         if type(last) is Updates and last.table == table and last.columns == list(changed):
             last.rows.append(change)
         else:
-            self.steps.append(last := Updates(table, list(changed), [change]))
-        self._add_old(last, table_schema, old)
+            self.steps.append(Updates(table, list(changed), [change]))
 
     def _merge(self, row: tuple[Any, ...], changed: tuple[int, ...], new: Sequence[Any]) -> bool:
         earlier = self._mergeable.get(row)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import InitVar, dataclass, field
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftlog.state_machine.transactions.row_ids import id_at_zero
 
@@ -109,7 +109,6 @@ class TableSchema:
     # The UPDATE OF columns of triggers that fill a virtual table, or None if the table has no such triggers.
     watched: frozenset[int] | None = field(default=None, kw_only=True)
     resolves: bool = field(default=False, kw_only=True)  # a constraint has ON CONFLICT IGNORE or REPLACE
-    sends_old_rows: ClassVar[bool] = False  # whether entries fill in Updates.old and Deletes.old
 
     def __post_init__(self, indexes: Iterable[tuple[tuple[str, ...], bool]]) -> None:
         def lookup(columns: tuple[str, ...], is_unique: bool, *prefix: str) -> Lookup | None:

@@ -200,7 +200,7 @@ class Updates(msgspec.Struct, array_like=True, tag=1):
     table: int
     columns: list[int]
     rows: list[list[Any]]
-    # PostgreSQL: the old images of the first rows. They only save a query (rule: predicted results).
+    # PostgreSQL: the old images of all rows, or of none. They only save a query (rule: predicted results).
     old: list[tuple[Any, ...]] = []
 
 

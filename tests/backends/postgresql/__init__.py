@@ -16,6 +16,7 @@ from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.fingerprint import sum_of
+from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import (
     CHANGES_PRIMARY,
     FORMAT,
@@ -100,7 +101,7 @@ def contents(raw: psycopg.Connection) -> dict[str, object]:
     for name, *_ in found[""]:
         if name in ("raftlog_change", "raftlog_changefeed"):
             continue
-        rows = cursor.execute(f'SELECT raftlog_row::text FROM ONLY public."{name}" AS raftlog_row ORDER BY 1')
+        rows = cursor.execute(f"SELECT (t.*)::text FROM ONLY public.{quoted(name)} AS t ORDER BY 1")
         found[name] = rows.fetchall()
     return found
 

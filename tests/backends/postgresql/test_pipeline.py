@@ -8,6 +8,7 @@ import msgspec
 import pytest
 from django.db import connection
 
+from raftlog.backends.postgresql.capture.net_changes import OLD_ROW_BYTES, NetStepBuilder
 from raftlog.backends.postgresql.locks import unblocker
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
@@ -16,7 +17,6 @@ from raftlog.runtime.ports import APPLIED
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.port import Mode
 from raftlog.state_machine.transactions.certify import decode_apply_result
-from raftlog.state_machine.transactions.step_builder import OLD_ROW_BYTES, StepBuilder
 from raftlog.state_machine.transactions.write_set import (
     DELETE,
     FORMAT,
@@ -44,10 +44,11 @@ class Node:
             self.tables = dict(enumerate(map(connection.local_transaction.applier.schema.table, ["parent", "child"])))
 
     def entry(self, *changes, base):
-        builder = StepBuilder(self.tables)
+        builder = NetStepBuilder(self.tables, "{public}")
         builder.add_all(changes)
+        steps = builder.all_steps()
         self.sequence += 1
-        body = encode_write_set(WriteSet(FORMAT, base, 0, builder.tables, builder.steps, [], [], origin=ORIGIN))
+        body = encode_write_set(WriteSet(FORMAT, base, 0, builder.tables, steps, [], [], origin=ORIGIN))
         return client_payload(TRANSACTION, SESSION, self.sequence, self.sequence, body)
 
     def batch(self, *entries):

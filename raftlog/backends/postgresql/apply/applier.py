@@ -10,19 +10,21 @@ This runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql.apply.pipeline import CHANGES_A_ROW, Pipeline
+from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
 from raftlog.backends.postgresql.capture.proof import run_proved
-from raftlog.backends.postgresql.capture.row_text import CANONICAL, record
+from raftlog.backends.postgresql.capture.row_text import CANONICAL
 from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.locks.gate import SCHEMA_CHANGES, Gate
@@ -32,6 +34,7 @@ from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL, make_table
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.consensus.entries import KEY
+from raftlog.state_machine import check_constraints
 from raftlog.state_machine.failures import describe_refusal, is_refusal
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.metadata.running_hash import encode_differences
@@ -60,7 +63,6 @@ from raftlog.state_machine.transactions.write_set import (
     Updates,
     UpkeepStatement,
     WriteSet,
-    row_hash,
 )
 
 # Apart from expired fragments, these are the only reasons for which all hosts reject the entry of a transaction.
@@ -70,9 +72,9 @@ DUPLICATE_COMMAND: Final = "its command has run already"
 
 # Step type -> the method of _Entry that applies it.
 _STEPS: Final[dict[type, str]] = {
-    Inserts: "_insert",
-    Updates: "_update",
-    Deletes: "_delete",
+    Inserts: "_write_rows",
+    Updates: "_write_rows",
+    Deletes: "_write_rows",
     SequencePositions: "_move_sequences",
     SearchPath: "_use_path",
     Notifications: "_notify",
@@ -273,6 +275,7 @@ class _Entry:
                     self._step(step)
         if origin is not None:
             self._record(origin, has_rows=has_rows)
+        self.applier.use_path(self.schema.default_path)  # where the caller finds raftlog's tables
         return APPLIED
 
     def _admit(self, origin: Origin) -> bool:
@@ -350,90 +353,18 @@ class _Entry:
             raise Refused(ApplyStatus.CONFLICT, f"table {name} is missing, or has other columns than on the primary")
         return table_schema
 
-    def _insert(self, step: Inserts) -> None:
-        table_schema, rows = self._table(step.table), step.rows
-        literals = [table_schema.literal(image) for image in rows]
-        if len(rows) == 1:
-            self.cursor.defer(table_schema.insert_one, literals)
-        else:
-            self.cursor.defer(table_schema.insert(), [literals])
-
-    def _update(self, step: Updates) -> None:
+    def _write_rows(self, step: Inserts | Updates | Deletes) -> None:
         table_schema = self._table(step.table)
-        width, changed = len(table_schema.key), step.columns
-        if not changed:
+        writer = RowWriter(self.cursor, self.applier.rows, table_schema, may_differ=self.write_set.is_schema)
+        if self.cursor.defers:  # after a failure, the batch is applied again without deferring
+            writer.write(step)
             return
-        predicted = self._predicted(table_schema, step)
-        keeps_unique = table_schema.unique.isdisjoint(changed)
-        if predicted or (keeps_unique and len({tuple(row[:width]) for row in step.rows}) == len(step.rows)):
-            batches = [step.rows]
-        else:  # row by row, in the order that succeeded on the primary
-            batches = [[row] for row in step.rows]
-        for rows in batches:
-            before = predicted or self._old_images(table_schema, rows)
-            after = [list(image) for image in before]
-            for row, new in zip(rows, after, strict=True):
-                for position, value in zip(changed, row[width + 1 :], strict=True):
-                    new[position] = value
-            if predicted:
-                sql = table_schema.update_if_unchanged(changed)
-                for row, old, new in zip(rows, before, after, strict=True):
-                    self.cursor.defer(sql, [table_schema.literal(new), *row[:width], record(old)], CHANGES_A_ROW)
-            else:
-                self._write(table_schema, changed, rows, after)
-
-    def _write(
-        self, table_schema: PostgreSQLTable, changed: Sequence[int], rows: list[list[Any]], after: list[list[Any]]
-    ) -> None:
-        literals = [table_schema.literal(new) for new in after]
-        if table_schema.hidden_key or not set(table_schema.key).isdisjoint(changed):
-            sql, parameters = table_schema.update_by_old_key(changed), table_schema.key_parameters(rows)
-        else:
-            sql, parameters = table_schema.update_from_rows(changed), []
-        if self.cursor.execute(sql.encode(), [literals, *parameters]).rowcount != len(rows):
-            raise Refused(ApplyStatus.CONFLICT, f"a row of table {table_schema.name} no longer exists")
-
-    def _delete(self, step: Deletes) -> None:
-        table_schema = self._table(step.table)
-        if before := self._predicted(table_schema, step):
-            for row, old in zip(step.rows, before, strict=True):
-                self.cursor.defer(table_schema.delete_if_unchanged, [*row[:-1], record(old)], CHANGES_A_ROW)
-            return
-        for rows in [[row] for row in step.rows] if table_schema.hidden_key else [step.rows]:
-            self._old_images(table_schema, rows)
-            self.cursor.defer(table_schema.delete_by_key(), table_schema.key_parameters(rows))
-
-    def _predicted(self, table_schema: PostgreSQLTable, step: Updates | Deletes) -> list[tuple[Any, ...]]:
-        """Return what _old_images() should find, or [] if the rows must be read (rule: predicted results)."""
-        must_read = table_schema.hidden_key or len(step.old) != len(step.rows)
-        if must_read or not self.cursor.defers:
-            return []
-        hashes = (row[len(table_schema.key)] for row in step.rows)
-        is_seen = all(not seen or seen == row_hash(old) for seen, old in zip(hashes, step.old, strict=True))
-        return list(step.old) if is_seen else []
-
-    def _old_images(self, table_schema: PostgreSQLTable, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
-        """Return the current images in the order of `rows`. Raises Refused if one is missing or has changed."""
-        width = len(table_schema.key)
-        found = self.cursor.execute(table_schema.select_by_key().encode(), table_schema.key_parameters(rows)).fetchall()
-        if table_schema.hidden_key:
-            images = {1: tuple(rows[0][:width])} if found else {}
-        else:
-            images = {number: table_schema.image(literal) for number, literal in found}
-        old = []
-        for number, row in enumerate(rows, 1):
-            image = images.get(number)
-            if image is None:
-                reason = f"row {row[:width]!r} of table {table_schema.name} no longer exists"
-                raise Refused(
-                    ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])) if row[width] else None
-                )
-            # In a schema entry, computed values may differ until _record() has adopted the primary's.
-            if not self.write_set.is_schema and row[width] and row_hash(image) != row[width]:
-                reason = f"row {row[:width]!r} of table {table_schema.name} differs from what the transaction saw"
-                raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(row[:width])))
-            old.append(image)
-        return old
+        try:
+            check_constraints.write_rows(self.cursor, table_schema.oid, partial(writer.write, step))
+        except Refused:
+            # A statement may have computed other keys on this host. Then _record() adopts all rows of the primary.
+            if not any(each.is_whole and each.table == table_schema.name for each in self.write_set.altered):
+                raise
 
     # Statements
 
@@ -441,7 +372,7 @@ class _Entry:
         self.cursor.execute(_AS_WHEN_IT_RAN)
         set_all(self.cursor, step.settings)
         self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
-        self.cursor.execute(step.sql.encode())
+        check_constraints.run_statement(self.cursor, step.sql)
         self.cursor.execute(_ENTER.encode())
         # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
         self.applier.is_entered, self.applier.path = True, None
@@ -450,10 +381,14 @@ class _Entry:
         self.schema.forget()
 
     def _replay(self, step: Replay) -> None:
-        table_schema = self.schema.find(step.table)
+        if (table_schema := self.schema.find(step.table)) is None:
+            raise Refused(ApplyStatus.CONFLICT, f"table {step.table} is missing", (step.table, ()))
+        check_constraints.write_rows(self.cursor, table_schema.oid, partial(self._run_large, table_schema, step))
+
+    def _run_large(self, table_schema: PostgreSQLTable, step: Replay) -> None:
         set_all(self.cursor, step.settings)
         self.applier.is_entered = None
-        proof = table_schema and run_proved(self.cursor, table_schema, step)
+        proof = run_proved(self.cursor, table_schema, step)
         self.cursor.execute(_ENTER.encode())
         self.applier.is_entered, self.applier.path = True, None
         if proof != (step.count, step.checksum):

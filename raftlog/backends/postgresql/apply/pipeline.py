@@ -29,7 +29,7 @@ MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server
 # What precedes and follows a statement, so that it fails unless it has the predicted result.
 _Prediction = tuple[str, str]
 SUCCEEDS: Final = "", ""
-CHANGES_A_ROW: Final = "WITH done AS (", " RETURNING 1) SELECT raftlog.mispredicted() WHERE NOT EXISTS (TABLE done)"
+CHANGES_A_ROW: Final = "WITH done AS (", " RETURNING 1) SELECT raftlog.mispredicted() FROM done HAVING count(*) <> 1"
 
 _PREPARED: Final = r"SELECT name FROM pg_prepared_statements WHERE name LIKE 'raftlog\_%'"
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.schema.column_types import identifier
 from raftlog.state_machine.transactions import versions
-from raftlog.state_machine.transactions.table_schema import quoted
 
 # Table -> its columns with their types. Those before `changed` are the key.
 _COLUMNS: Final = {
@@ -33,7 +33,7 @@ class Versions(versions.BaseVersions):
 
     def __init__(self, cursor: Pipeline, schema: str) -> None:
         super().__init__(cursor)
-        self.own = f"{quoted(schema)}."
+        self.own = f"{identifier(schema)}."
 
     def forget(self) -> None:
         super().forget()

@@ -1,4 +1,4 @@
-"""Reads and rewrites the tables that a schema entry has altered, so that all hosts hold the same rows.
+"""Finds rows, and reads and rewrites the tables that a schema entry has altered (rule: the origin's rows).
 
 TableRows implements state_machine.transactions.altered.Rows. It runs in the connection's thread, without a lock.
 """
@@ -8,22 +8,26 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psycopg
-import psycopg.sql
 
-from raftlog.backends.postgresql.capture.row_text import Image
+from raftlog.backends.postgresql.capture.row_text import Image, record
+from raftlog.backends.postgresql.schema import row_sql
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.state_machine import check_constraints
 from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.altered import BATCH
-from raftlog.state_machine.transactions.table_schema import quoted
 
-# A NOT VALID constraint applies only to new rows, and PostgreSQL treats a rewritten row as new.
-_NOT_VALID: Final = b"""
-SELECT conname, pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint') FROM pg_constraint
-WHERE conrelid = to_regclass(%s) AND contype IN ('c', 'n') AND NOT convalidated AND coninhcount = 0"""
-_IS_POPULATED: Final = "SELECT relispopulated FROM pg_class WHERE oid = to_regclass(%s)"
+_IS_POPULATED: Final = "SELECT relispopulated FROM pg_class WHERE oid = %s"
+_DELETE_BATCH: Final = 50_000  # rows. Without a key, each batch may take a pass over the table
+
+
+class StoredRow(NamedTuple):
+    """A row of this database. See row_sql.py for its address."""
+
+    image: Image
+    address: str
 
 
 class TableRows:
@@ -37,54 +41,60 @@ class TableRows:
         return self._schema.find(name)
 
     def images(self, table_schema: PostgreSQLTable, *, in_order: bool = False) -> Iterator[Image]:
-        if table_schema.is_view and not self._cursor.execute(_IS_POPULATED, (table_schema.sql_name,)).fetchall()[0][0]:
+        if table_schema.is_view and not self._cursor.execute(_IS_POPULATED, (table_schema.oid,)).fetchall()[0][0]:
             return  # it was created or refreshed WITH NO DATA, and cannot be read
-        order = ""
+        sql = f"SELECT {table_schema.image_text} FROM {table_schema.rows}"
         if in_order:
-            key = (
-                [table_schema.image_text]
-                if table_schema.hidden_key
-                else table_schema.names(table_schema.key, "raftlog_row.")
-            )
-            order = f" ORDER BY {', '.join(key)}"
-        sql = f"SELECT {table_schema.as_text()} FROM ONLY {table_schema.sql_name} AS raftlog_row{order}"
-        for (literal,) in self._cursor.stream(sql.encode()):
-            yield table_schema.image(literal)
+            key = "1" if table_schema.hidden_key else ", ".join(table_schema.names(table_schema.key, "raftlog_row."))
+            sql += f" ORDER BY {key}"
+        for (text,) in self._cursor.stream(sql.encode()):
+            yield table_schema.parse_image(text)
+
+    def find(self, table_schema: PostgreSQLTable, keys: Sequence[Sequence[Any]]) -> list[StoredRow]:
+        """Return the rows with these keys. In a table without a primary key, that is at most one for each item."""
+        counts = Counter(map(tuple, keys))
+        if table_schema.hidden_key:
+            return self._find_by_image(table_schema, counts)
+        found = self._cursor.execute(row_sql.select_by_key(table_schema).encode(), row_sql.arrays(counts))
+        # Under a deferrable key, a row can match two keys that are equal but have different texts, such as 1 and 1.0.
+        texts = {address: text for text, address in found.fetchall()}
+        return [StoredRow(table_schema.parse_image(text), address) for address, text in texts.items()]
+
+    def _find_by_image(self, table_schema: PostgreSQLTable, counts: Counter[Image]) -> list[StoredRow]:
+        conditions: dict[int, list[str]] = {}
+        for position, column in enumerate(row_sql.arrays(counts)):
+            values = set(column)
+            # With lists for several of its columns, an index would be searched for every combination.
+            multiplies = position in table_schema.trailing and len(values) > 1
+            if table_schema.types[position].is_hashable and None not in values and not multiplies:
+                conditions[position] = list(values)
+        sql = row_sql.select_by_image(table_schema, list(conditions))
+        parameters = [max(counts.values()), *conditions.values(), list(map(record, counts))]
+        found: list[StoredRow] = []
+        # PostgreSQL only hashes an array that is a constant, which it is not in a prepared statement's generic plan.
+        for text, addresses in self._cursor.execute(sql.encode(), parameters, prepare=False).fetchall():
+            image = table_schema.parse_image(text)
+            found += (StoredRow(image, address) for address in addresses[: counts[image]])
+        return found
 
     def is_small(self, table_schema: PostgreSQLTable) -> bool:
         """Even a few rows take several pages, with their free space map and TOAST index."""
-        sql = "SELECT pg_table_size(to_regclass(%s)) <= %s"
-        return bool(self._cursor.execute(sql, (table_schema.sql_name, 2 * altered.SMALL)).fetchall()[0][0])
+        sql = "SELECT pg_table_size(%s::oid) <= %s"
+        return bool(self._cursor.execute(sql, (table_schema.oid, 2 * altered.SMALL)).fetchall()[0][0])
 
     @contextmanager
     def old_rows_may_stay(self, table_schema: PostgreSQLTable) -> Iterator[None]:
-        """Within this context, rows that violate a NOT VALID constraint can be rewritten."""
-        constraints = self._cursor.execute(_NOT_VALID, (table_schema.sql_name,)).fetchall()
-        table = f"ALTER TABLE {table_schema.sql_name}"
-        for name, _, _ in constraints:
-            self._cursor.execute(f"{table} DROP CONSTRAINT {quoted(name)}".encode())
-        yield
-        for name, definition, comment in constraints:
-            self._cursor.execute(f"{table} ADD CONSTRAINT {quoted(name)} {definition}".encode())
-            if comment is not None:
-                text = psycopg.sql.quote(comment)
-                self._cursor.execute(
-                    f"COMMENT ON CONSTRAINT {quoted(name)} ON {table_schema.sql_name} IS {text}".encode()
-                )
+        """PostgreSQL checks a rewritten row like a new one."""
+        with check_constraints.suspended(self._cursor, [table_schema.oid]):
+            yield
 
     def set_column(self, table_schema: PostgreSQLTable, position: int, value: str | None) -> None:
         (name,) = table_schema.names([position])
-        sql = f"UPDATE ONLY {table_schema.sql_name} SET {name} = %s::text::{table_schema.types[position]}"
+        sql = f"UPDATE {table_schema.rows} SET {name} = {table_schema.types[position].to_store('%s')}"
         self._cursor.execute(f"{sql} WHERE {name}::text IS DISTINCT FROM %s".encode(), (value, value))
 
     def set_columns(self, table_schema: PostgreSQLTable, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
-        literals = []
-        for row in rows:
-            image: list[Any] = [None] * len(table_schema.columns)
-            for position, value in zip((*table_schema.key, *columns), row, strict=True):
-                image[position] = value
-            literals.append(table_schema.literal(image))
-        self._cursor.execute(table_schema.update_from_rows(columns).encode(), (literals,))
+        self._cursor.execute(row_sql.update_by_key(table_schema, columns).encode(), row_sql.arrays(rows))
 
     def replace(
         self, table_schema: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
@@ -93,16 +103,18 @@ class TableRows:
         if table_schema.is_view:
             self._refill(table_schema, obsolete, images)
             return
-        size = 1 if table_schema.hidden_key else BATCH
-        for start in range(0, len(obsolete), size):
-            rows = [table_schema.key_of(image) for image in obsolete[start : start + size]]
-            self._cursor.execute(table_schema.delete_by_key().encode(), table_schema.key_parameters(rows))
+        for start in range(0, len(obsolete), _DELETE_BATCH):
+            keys = [table_schema.key_of(image) for image in obsolete[start : start + _DELETE_BATCH]]
+            addresses = [stored.address for stored in self.find(table_schema, keys)]
+            self._cursor.execute(row_sql.delete_by_address(table_schema).encode(), [addresses])
         self._insert(table_schema, images)
 
     def _insert(self, table_schema: PostgreSQLTable, images: Sequence[Sequence[Any]]) -> None:
+        if not table_schema.columns:
+            self._cursor.executemany(row_sql.insert_one(table_schema).encode(), images)
+            return
         for start in range(0, len(images), BATCH):
-            literals = [table_schema.literal(image) for image in images[start : start + BATCH]]
-            self._cursor.execute(table_schema.insert().encode(), (literals,))
+            self._cursor.execute(row_sql.insert(table_schema).encode(), row_sql.arrays(images[start : start + BATCH]))
 
     def _refill(
         self, view: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
@@ -125,4 +137,4 @@ class TableRows:
         self._cursor.execute("RELEASE raftlog_view")
 
     def _become(self, view: PostgreSQLTable, kind: str) -> None:
-        self._cursor.execute("UPDATE pg_class SET relkind = %s WHERE oid = to_regclass(%s)", (kind, view.sql_name))
+        self._cursor.execute("UPDATE pg_class SET relkind = %s WHERE oid = %s", (kind, view.oid))

@@ -1,8 +1,9 @@
 """PostgreSQL table schemas, read from the catalog for capture and apply.
 
-A table in the project's own schema is identified by its name, and any other by `schema.table`. A row image is the text
-of the row's columns in order, excluding generated columns. In a table without a primary key, the whole image identifies
-the row. A Schema belongs to one connection and is not thread-safe.
+A table in the project's own schema is identified by its name, and any other by `schema.table`. A part that contains a
+dot or a double quote is quoted as in SQL. A row image is the text of the row's columns in order, excluding generated
+columns. In a table without a primary key, the whole image identifies the row. A Schema belongs to one connection and is
+not thread-safe.
 
 Tests: test_statements.py and test_transaction.py in tests/backends/postgresql.
 """
@@ -20,8 +21,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import psycopg
 
-from raftlog.backends.postgresql.capture.row_text import Image, fields, record
+from raftlog.backends.postgresql.capture.row_text import Image, fields
 from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.schema.column_types import DESCRIPTION, ColumnType, identifier
 from raftlog.state_machine.transactions.table_schema import (
     OWN_TABLES_SQL,
     READ_ONLY_EXTENSION_SQL,
@@ -29,7 +31,9 @@ from raftlog.state_machine.transactions.table_schema import (
     quoted,
 )
 
-_BUILT_IN_VALUE: Final = re.compile(r"pg_catalog\.(?!_?reg)")
+_BUILT_IN_VALUE: Final = re.compile(r'"pg_catalog"\."(?!_?reg)')
+_PART: Final = r'(?:"(?:[^"]|"")+"|[^."]+)'
+_TABLE_NAME: Final = re.compile(rf"(?:({_PART})\.)?({_PART})")
 
 _TABLE: Final = """
 SELECT c.oid, n.nspname, c.relname, c.relrowsecurity OR EXISTS (
@@ -39,17 +43,18 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'm') AND """
 # Nothing here depends on the session's search_path, so every host describes a table in the same way. Nothing locks
 # the table, as pg_get_expr() would: a commit runs this after PREPARE, and would wait for its own transaction.
-_COLUMNS: Final = """
-SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod),
-    quote_ident(tn.nspname) || '.' || quote_ident(t.typname), t.typname, a.attgenerated <> '',
-    a.attidentity <> '' OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false)
+_COLUMNS: Final = f"""
+SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod), a.attgenerated <> '',
+    a.attidentity = 'a',
+    a.attidentity <> '' OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false),
+    description.*
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid JOIN pg_namespace tn ON tn.oid = t.typnamespace
-LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum
+LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum, LATERAL ({DESCRIPTION}) AS description
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum"""
 _INDEXES: Final = """
-SELECT i.indisprimary, i.indpred IS NOT NULL OR i.indexprs IS NOT NULL,
-    (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[], i.indisexclusion
-FROM pg_index i WHERE i.indrelid = %s AND (i.indisunique OR i.indisexclusion) ORDER BY i.indexrelid"""
+SELECT i.indisprimary, i.indisunique OR i.indisexclusion,
+    i.indpred IS NULL AND i.indexprs IS NULL AND NOT i.indisexclusion, (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[]
+FROM pg_index i WHERE i.indrelid = %s ORDER BY i.indexrelid"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {READ_ONLY_EXTENSION_SQL}"""
 WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views
@@ -66,7 +71,7 @@ SELECT relname FROM pg_class WHERE oid IN (SELECT ev_class FROM pg_rewrite WHERE
     OR oid IN (SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%')"""
 _REFERENCED: Final = """
 SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.{other}
-JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.{own} = %s::regclass"""
+JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.{own} = %s"""
 # A view counts if it uses any of the others, or another view. The project's objects have OIDs from 16384.
 _ON_PRIMARY: Final = r"""
 WITH calls AS (
@@ -90,22 +95,40 @@ class _Column(NamedTuple):
     name: str
     number: int
     declared: str
-    cast: str
-    type_name: str
     is_generated: bool
+    is_always_identity: bool
     is_automatic: bool
+    type: ColumnType
+
+    @classmethod
+    def of(cls, row: Sequence[Any]) -> _Column:
+        own = len(cls._fields) - 1
+        return cls._make([*row[:own], ColumnType.of(*row[own:])])
+
+
+class _Index(NamedTuple):
+    """One row of _INDEXES."""
+
+    is_primary: bool
+    is_unique: bool  # or an exclusion constraint
+    is_plain: bool  # it only compares the values of columns, in all rows
+    numbers: list[int]  # of its columns
 
 
 @dataclass(frozen=True, eq=False)
 class PostgreSQLTable(TableSchema):
-    """A TableSchema whose statements are PostgreSQL's."""
+    """A TableSchema with the parts of PostgreSQL's statements (row_sql.py). They call the table `raftlog_row`."""
 
-    # Quoted, with its schema.
+    oid: int  # on this server
+    # For statements, with its schema. It is not valid as a regclass.
     sql_name: str
-    # The type of each column, as in a cast.
-    types: tuple[str, ...]
+    types: tuple[ColumnType, ...]
     # For each column in the text of a row: whether images have it. They leave generated columns out.
     is_stored: tuple[bool, ...]
+    # The columns that are GENERATED ALWAYS AS IDENTITY. They count as unique, because no UPDATE can set them.
+    always_identity: frozenset[int]
+    # The columns that some index has, but that none begins with.
+    trailing: frozenset[int]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
     # A materialized view: its rows come from a query.
@@ -113,120 +136,45 @@ class PostgreSQLTable(TableSchema):
     # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     may_name_objects: bool
 
-    sends_old_rows = True
-
-    def as_text(self, row: str = "raftlog_row") -> str:
-        """SQL for the text of a row, as the capture trigger writes it."""
-        return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
-
     def image(self, literal: str) -> Image:
         """Convert the text of a whole row to its image."""
         return tuple(compress(fields(literal), self.is_stored))
 
-    def literal(self, image: Sequence[Any]) -> str:
-        """The text of a whole row with this image; generated columns are NULL in it."""
-        if len(self.columns) == len(self.is_stored):
-            return record(image)
-        values = iter(image)
-        return record(next(values) if is_stored else None for is_stored in self.is_stored)
-
-    # Statements. Keys are passed as one text array per column, and rows as one array of row literals.
-
-    def key_parameters(self, rows: Sequence[Sequence[Any]]) -> list[Any]:
-        """Return the parameters that identify `rows`, which begin with a key. Without a primary key, pass one row."""
-        if self.hidden_key:
-            return [record(rows[0][: len(self.key)])]
-        return [[row[number] for row in rows] for number in range(len(self.key))]
-
-    def select_by_key(self) -> str:
-        """SQL that returns (1-based key number, row text). Without a primary key, one row if there is a match."""
-        if self.hidden_key:
-            return f"SELECT 1 FROM ONLY {self.sql_name} AS raftlog_row WHERE {self.image_text} = %s LIMIT 1"
-        return (
-            f"SELECT given.number, {self.as_text()} FROM {self._keys_given} "
-            f"JOIN ONLY {self.sql_name} AS raftlog_row ON {self._key_matches('raftlog_row')}"
-        )
-
-    def insert(self) -> str:
-        listed = ", ".join(map(quoted, self.columns))
-        values = ", ".join(f"given.{quoted(name)}" for name in self.columns)
-        return f"INSERT INTO {self.sql_name} ({listed}) OVERRIDING SYSTEM VALUE SELECT {values} FROM {self._rows_given}"
-
-    @cached_property
-    def insert_one(self) -> str:
-        """Like insert(), for the text of one row."""
-        return self.insert().replace(self._rows_given, self._row_given)
-
-    def update_if_unchanged(self, changed: Sequence[int]) -> str:
-        """Parameters: the new text of the row, its old key, and the text of its old image."""
-        return f"{self._update(changed, 'raftlog_row')} FROM {self._row_given} WHERE {self._is_unchanged}"
-
-    @cached_property
-    def delete_if_unchanged(self) -> str:
-        """Parameters: the key, and the text of the image."""
-        return f"DELETE FROM ONLY {self.sql_name} AS raftlog_row WHERE {self._is_unchanged}"
-
-    @cached_property
-    def _is_unchanged(self) -> str:
-        return f"{self._has_key} AND {self.image_text} = %s"
-
-    @cached_property
-    def _has_key(self) -> str:
-        key = (f"raftlog_row.{quoted(self.columns[at])} = %s::text::{self.types[at]}" for at in self.key)
-        return " AND ".join(key)
-
-    def update_from_rows(self, changed: Sequence[int]) -> str:
-        """SQL that updates rows whose keys don't change."""
-        key = " AND ".join(f"target.{name} = given.{name}" for name in self.names(self.key))
-        return f"{self._update(changed)} FROM {self._rows_given} WHERE {key}"
-
-    def update_by_old_key(self, changed: Sequence[int]) -> str:
-        """SQL that updates one row. Parameters: its new text, then its old key_parameters()."""
-        if self.hidden_key:
-            return f"{self._update(changed)} FROM {self._rows_given} WHERE target.ctid = {self._one}"
-        keys = self._keys_given.replace("AS given", "AS old_key")
-        key = self._key_matches("target").replace("given.", "old_key.")
-        return f"{self._update(changed)} FROM {self._rows_given}, {keys} WHERE {key}"
-
-    def delete_by_key(self) -> str:
-        if self.hidden_key:
-            return f"DELETE FROM ONLY {self.sql_name} WHERE ctid = {self._one}"
-        return (
-            f"DELETE FROM ONLY {self.sql_name} AS target USING {self._keys_given} WHERE {self._key_matches('target')}"
-        )
-
-    def names(self, positions: Sequence[int], prefix: str = "") -> list[str]:
-        return [prefix + quoted(self.columns[position]) for position in positions]
-
-    def _update(self, changed: Sequence[int], alias: str = "target") -> str:
-        assignments = ", ".join(f"{name} = given.{name}" for name in self.names(changed))
-        return f"UPDATE ONLY {self.sql_name} AS {alias} SET {assignments}"
-
-    @cached_property
-    def _keys_given(self) -> str:
-        arrays = ", ".join(f"%s::text[]::{self.types[position]}[]" for position in self.key)
-        names = ", ".join(f"k{number}" for number in range(len(self.key)))
-        return f"unnest({arrays}) WITH ORDINALITY AS given ({names}, number)"
-
-    def _key_matches(self, alias: str) -> str:
-        return " AND ".join(f"{alias}.{name} = given.k{number}" for number, name in enumerate(self.names(self.key)))
-
-    @cached_property
-    def _rows_given(self) -> str:
-        """The array is sent in binary, because escaping a large value would hold the GIL for seconds."""
-        return f"unnest(%b::text[]::{self.sql_name}[]) AS given"
-
-    @cached_property
-    def _row_given(self) -> str:
-        return f"(SELECT (%s::{self.sql_name}).*) AS given"
-
     @cached_property
     def image_text(self) -> str:
-        return self.as_text(f"ROW({', '.join(self.names(range(len(self.columns)), 'raftlog_row.'))})")
+        """SQL for the text of a row's image, with the same values as capture gives them."""
+        row = f"ROW({', '.join(self.names(range(len(self.columns)), 'raftlog_row.'))})"
+        return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
 
-    @cached_property
-    def _one(self) -> str:
-        return f"(SELECT ctid FROM ONLY {self.sql_name} AS raftlog_row WHERE {self.image_text} = %s LIMIT 1)"
+    def parse_image(self, text: str) -> Image:
+        """Convert a value of image_text."""
+        return fields(text) if self.columns else ()
+
+    @property
+    def rows(self) -> str:
+        return f"ONLY {self.sql_name} AS raftlog_row"
+
+    def names(self, positions: Sequence[int], prefix: str = "") -> list[str]:
+        return [prefix + identifier(self.columns[position]) for position in positions]
+
+    def comparable_column(self, position: int) -> str:
+        return self.types[position].without_domain(f"raftlog_row.{identifier(self.columns[position])}")
+
+
+def _name_part(name: str) -> str:
+    return quoted(name) if "." in name or '"' in name else name
+
+
+def _unquoted(part: str) -> str:
+    return part[1:-1].replace('""', '"') if part.startswith('"') else part
+
+
+def _array_text(element: str) -> str:
+    """Return the text of an array with one element."""
+    if re.fullmatch(r"\w+", element) and element.upper() != "NULL":
+        return f"{{{element}}}"
+    escaped = element.replace("\\", "\\\\").replace('"', '\\"')
+    return f'{{"{escaped}"}}'
 
 
 @dataclass
@@ -247,7 +195,7 @@ class Schema:
     def __init__(self, cursor: psycopg.Cursor, schema: str) -> None:
         self._cursor = cursor
         self.project_schema = schema
-        self.default_path = f"{{{schema}}}"  # under which entries are applied, in the form of SearchPath.schemas
+        self.default_path = _array_text(schema)  # under which entries are applied, in the form of SearchPath.schemas
         # -1: not known, or this transaction has changed the schema. Changes: refresh_to(), share(), forget().
         self.version = -1
         self._catalog = Catalog()  # the tables at `version`
@@ -265,9 +213,10 @@ class Schema:
         self.version, self._catalog = -1, Catalog()
 
     def name(self, schema: str, table: str) -> str:
-        return table if schema == self.project_schema else f"{schema}.{table}"
+        return _name_part(table) if schema == self.project_schema else f"{_name_part(schema)}.{_name_part(table)}"
 
     def sql_name(self, name: str) -> str:
+        """Return the name for a regclass, or for a statement without parameters."""
         return ".".join(map(quoted, self._split(name)))
 
     def table(self, name: str) -> PostgreSQLTable:
@@ -285,8 +234,9 @@ class Schema:
             return None
 
     def _split(self, name: str) -> tuple[str, str]:
-        schema, _, table = name.rpartition(".")
-        return schema or self.project_schema, table
+        if (match := _TABLE_NAME.fullmatch(name)) is None:
+            raise KeyError(name)
+        return _unquoted(match[1]) if match[1] else self.project_schema, _unquoted(match[2])
 
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
@@ -309,9 +259,7 @@ class Schema:
     def referenced(self, table: PostgreSQLTable, *, is_parent: bool) -> set[str]:
         """Return the tables on the other side of a table's foreign keys."""
         own, other = ("confrelid", "conrelid") if is_parent else ("conrelid", "confrelid")
-        return {
-            self.name(*row) for row in query(self._cursor, _REFERENCED.format(own=own, other=other), table.sql_name)
-        }
+        return {self.name(*row) for row in query(self._cursor, _REFERENCED.format(own=own, other=other), table.oid)}
 
     def views(self) -> frozenset[str]:
         return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
@@ -321,15 +269,15 @@ class Schema:
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, is_opaque, is_view = found[0]
-        rows = [_Column(*row) for row in query(self._cursor, _COLUMNS, oid)]
+        rows = [_Column.of(row) for row in query(self._cursor, _COLUMNS, oid)]
         stored = [row for row in rows if not row.is_generated]
         positions = {row.name: position for position, row in enumerate(stored)}
         by_number = {row.number: position for position, row in enumerate(stored)}
-        key, unique = self._indexes(oid, by_number, len(stored))
-        if any(stored[position].type_name.startswith("_") for position in key):  # an array has no array type of its own
-            key = ()
-        if not key:
-            unique = frozenset(positions.values())
+        indexes = [_Index(*row) for row in query(self._cursor, _INDEXES, oid)]
+        key, unique = _key_and_unique(indexes, by_number)
+        always_identity = frozenset(positions[row.name] for row in stored if row.is_always_identity)
+        unique = unique | always_identity if key else frozenset(positions.values())
+        trailing = {number for index in indexes for number in index.numbers} - {index.numbers[0] for index in indexes}
         name = self.name(schema, table)
         automatic = [row for row in stored if row.is_automatic]
         described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
@@ -345,25 +293,30 @@ class Schema:
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
             indexes=(),
-            sql_name=f"{quoted(schema)}.{quoted(table)}",
-            types=tuple(row.cast for row in stored),
+            oid=oid,
+            sql_name=identifier(schema, table),
+            types=tuple(row.type for row in stored),
+            always_identity=always_identity,
+            trailing=frozenset(by_number[number] for number in trailing if number in by_number),
             is_stored=tuple(not row.is_generated for row in rows),
             is_opaque=is_opaque,
             is_view=is_view,
-            may_name_objects=not all(_BUILT_IN_VALUE.match(row.cast) for row in stored),
+            may_name_objects=not all(_BUILT_IN_VALUE.match(row.type.name) for row in stored),
         )
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
         self._catalog.by_name[name] = table_schema
         return table_schema
 
-    def _indexes(self, oid: int, by_number: dict[int, int], width: int) -> tuple[tuple[int, ...], frozenset[int]]:
-        """Positions of the key and of all columns that make a row unique."""
-        key: tuple[int, ...] = ()
-        unique: set[int] = set()
-        for is_primary, is_partial, numbers, is_exclusion in query(self._cursor, _INDEXES, oid):
-            positions = tuple(by_number[number] for number in numbers if number in by_number)
-            is_stored = len(positions) == len(numbers)
-            unique.update(positions if is_stored and not (is_partial or is_exclusion) else range(width))
-            if is_primary and is_stored:  # also WITHOUT OVERLAPS, since equal periods overlap
-                key = positions
-        return key, frozenset(unique)
+
+def _key_and_unique(indexes: list[_Index], by_number: dict[int, int]) -> tuple[tuple[int, ...], frozenset[int]]:
+    """Return the positions of the key, and of all columns that make a row unique."""
+    key: tuple[int, ...] = ()
+    unique: set[int] = set()
+    for index in indexes:
+        positions = tuple(by_number[number] for number in index.numbers if number in by_number)
+        is_stored = len(positions) == len(index.numbers)
+        if index.is_unique:
+            unique.update(positions if is_stored and index.is_plain else by_number.values())
+        if index.is_primary and is_stored:  # also WITHOUT OVERLAPS, since equal periods overlap
+            key = positions
+    return key, frozenset(unique)

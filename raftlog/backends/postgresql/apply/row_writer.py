@@ -1,0 +1,105 @@
+"""Repeats the steps that insert, update and delete rows, with a few statements for each step (rule: net changes).
+
+This runs in the connection's thread, without a lock.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any
+
+from raftlog.backends.postgresql.apply.pipeline import CHANGES_A_ROW, Pipeline
+from raftlog.backends.postgresql.capture.row_text import Image, record
+from raftlog.backends.postgresql.schema import row_sql
+from raftlog.backends.postgresql.schema.rows import StoredRow, TableRows
+from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
+from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates, row_hash
+
+
+class RowWriter:
+    """Writes to one table. `may_differ` is for a schema entry, whose computed values are only adopted at its end."""
+
+    def __init__(self, cursor: Pipeline, rows: TableRows, table: PostgreSQLTable, *, may_differ: bool) -> None:
+        self._cursor, self._rows, self._table, self._may_differ = cursor, rows, table, may_differ
+        self._width = len(table.key)  # in a row of a step, the key is followed by the hash and the new values
+
+    def write(self, step: Inserts | Updates | Deletes) -> None:
+        """Raises Refused, before it changes anything, if an old row is missing or has changed."""
+        if isinstance(step, Inserts):
+            self._insert(step.rows)
+        elif isinstance(step, Deletes):
+            self._delete(step)
+        elif self._can_update_in_place(step):
+            self._update(step)
+        else:
+            self._reinsert(step)
+
+    def _can_update_in_place(self, step: Updates) -> bool:
+        """PostgreSQL checks a unique index after each row, so an UPDATE of several rows might fail halfway."""
+        if not self._table.always_identity.isdisjoint(step.columns):  # only an INSERT can override its value
+            return False
+        return len(step.rows) == 1 or self._table.unique.isdisjoint(step.columns)
+
+    def _insert(self, images: Sequence[Sequence[Any]]) -> None:
+        if len(images) > 1 and self._table.columns:
+            self._cursor.defer(row_sql.insert(self._table), row_sql.arrays(images))
+            return
+        for image in images:
+            self._cursor.defer(row_sql.insert_one(self._table), image)
+
+    def _update(self, step: Updates) -> None:
+        columns, width = tuple(step.columns), self._width
+        if self._is_predicted(step):
+            sql = row_sql.update_if_unchanged(self._table, columns)
+            for row, old in zip(step.rows, step.old, strict=True):
+                self._cursor.defer(sql, [*row[width + 1 :], *row[:width], record(old)], CHANGES_A_ROW)
+            return
+        found = self._find(step.rows)
+        given = ([stored.address, *row[width + 1 :]] for stored, row in zip(found, step.rows, strict=True))
+        self._cursor.defer(row_sql.update_by_address(self._table, columns), row_sql.arrays(given))
+
+    def _delete(self, step: Updates | Deletes) -> list[Image]:
+        """Delete the old rows of a step, and return their images."""
+        if self._is_predicted(step):
+            sql = row_sql.delete_if_unchanged(self._table)
+            for row, old in zip(step.rows, step.old, strict=True):
+                self._cursor.defer(sql, [*row[: self._width], record(old)], CHANGES_A_ROW)
+            return step.old
+        found = self._find(step.rows)
+        self._cursor.defer(row_sql.delete_by_address(self._table), [[stored.address for stored in found]])
+        return [stored.image for stored in found]
+
+    def _reinsert(self, step: Updates) -> None:
+        images = [list(image) for image in self._delete(step)]
+        for image, row in zip(images, step.rows, strict=True):
+            for position, value in zip(step.columns, row[self._width + 1 :], strict=True):
+                image[position] = value
+        self._insert(images)
+
+    def _is_predicted(self, step: Updates | Deletes) -> bool:
+        """Return whether the step carries the images that _find() should return (rule: predicted results)."""
+        if not self._cursor.defers or len(step.old) != len(step.rows):
+            return False
+        return all(row[self._width] == row_hash(old) for row, old in zip(step.rows, step.old, strict=True))
+
+    def _find(self, rows: list[list[Any]]) -> list[StoredRow]:
+        """Return a different stored row for each of `rows`. The hash tells apart those that share a deferrable key."""
+        keys = [tuple(row[: self._width]) for row in rows]
+        by_hash = defaultdict(list)
+        for stored in self._rows.find(self._table, keys):
+            by_hash[row_hash(stored.image)].append(stored)
+        matches = [equal.pop() if (equal := by_hash.get(row[self._width])) else None for row in rows]
+        others = defaultdict(list)
+        for unmatched in by_hash.values():
+            for stored in unmatched:
+                others[self._table.key_of(stored.image)].append(stored)
+        return [match or self._differing(key, others[key]) for key, match in zip(keys, matches, strict=True)]
+
+    def _differing(self, key: tuple[Any, ...], with_key: list[StoredRow]) -> StoredRow:
+        if with_key and self._may_differ:
+            return with_key.pop()
+        name = self._table.name
+        problem = "differs from what the transaction saw" if with_key else "no longer exists"
+        raise Refused(ApplyStatus.CONFLICT, f"row {list(key)!r} of table {name} {problem}", (name, key))

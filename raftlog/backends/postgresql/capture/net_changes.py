@@ -1,0 +1,155 @@
+"""Builds the steps of a PostgreSQL write set from the net effect of its row changes (rule: net changes).
+
+No trigger fires where rows are repeated, so only the state before each statement and at the end matters. A row is
+followed through its changes by its whole image, because a table may have no key, and two rows may briefly share a
+deferrable one. Rows with equal images are interchangeable.
+
+Only the committing thread uses a builder.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from operator import length_hint
+from typing import Any, Final
+
+from raftlog.backends.postgresql.capture.row_text import Image
+from raftlog.state_machine.transactions.step_builder import StepBuilder
+from raftlog.state_machine.transactions.table_schema import TableSchema
+from raftlog.state_machine.transactions.write_set import (
+    DELETE,
+    INSERT,
+    Deletes,
+    Inserts,
+    SearchPath,
+    Step,
+    Updates,
+    row_hash,
+)
+
+OLD_ROW_BYTES: Final = 32 << 10  # of old images in one entry. Beyond this, reading them costs less than sending them
+
+
+class _NetChanges:
+    """The changes of one table since its last steps, all made under one search path."""
+
+    def __init__(self, search_path: str) -> None:
+        self.search_path = search_path
+        self.deleted: list[Image] = []
+        # The current image -> the original image of each row that has it, or None for a new row.
+        self._written: dict[Image, list[Image | None]] = {}
+
+    def change(self, old: Image | None, new: Image | None) -> None:
+        original = old
+        if old is not None and (originals := self._written.get(old)):
+            original = originals.pop()
+            if not originals:
+                del self._written[old]
+        if new is not None:
+            self._written.setdefault(new, []).append(original)
+        elif original is not None:
+            self.deleted.append(original)
+
+    def written(self) -> Iterator[tuple[Image | None, Image]]:
+        """Yield the original and the current image of each row that is new or different."""
+        for image, originals in self._written.items():
+            for original in originals:
+                if original != image:
+                    yield original, image
+
+
+class NetStepBuilder(StepBuilder):
+    """Gives each table a few large steps, however its changes were interleaved. Apply begins under `search_path`."""
+
+    def __init__(self, table_schemas: Mapping[int, TableSchema], search_path: str) -> None:
+        super().__init__(table_schemas)
+        self._pending: dict[int, _NetChanges] = {}  # by capture's number of the table
+        self._path_of_rows = search_path  # under which the next captured row was written
+        self._path_of_steps: str | None = search_path  # in effect after the steps so far, or None if it is unknown
+        self._old_row_bytes = 0
+
+    def all_steps(self) -> list[Step]:
+        self._flush()
+        return super().all_steps()
+
+    def _end_part(self) -> None:
+        self._flush()
+        super()._end_part()
+
+    def _add_step(self, step: Any) -> None:
+        if isinstance(step, SearchPath):
+            self._path_of_rows = step.schemas
+            return
+        self._flush()
+        super()._add_step(step)
+        self._path_of_steps = None  # a statement has its own
+
+    def _add_row(self, operation: int, number: int, values: tuple[Any, ...]) -> None:
+        if number in self._pending and self._pending[number].search_path != self._path_of_rows:
+            self._flush_table(number)
+        if number not in self._pending:
+            self._pending[number] = _NetChanges(self._path_of_rows)
+        changes = self._pending[number]
+        if operation == INSERT:
+            changes.change(None, values)
+        elif operation == DELETE:
+            changes.change(values, None)
+        else:
+            width = len(values) // 2
+            changes.change(values[:width], values[width:])
+
+    def _flush(self) -> None:
+        for number in list(self._pending):
+            self._flush_table(number)
+
+    def _flush_table(self, number: int) -> None:
+        """Deletes come first and inserts last, so that each unique value is free before it is taken."""
+        changes, table_schema, table = self._pending.pop(number), self._table_schemas[number], self.table(number)
+        deleted, updated, inserted = changes.deleted, [], []
+        for old, new in changes.written():
+            if old is None:
+                inserted.append(list(new))
+            elif table_schema.hidden_key:  # all such rows are then found in one pass over the table
+                deleted.append(old)
+                inserted.append(list(new))
+            else:
+                updated.append((old, new))
+        if changes.search_path != self._path_of_steps:
+            self._path_of_steps = changes.search_path
+            self.steps.append(SearchPath(changes.search_path))
+        if deleted:
+            rows = [[*table_schema.key_of(old), row_hash(old)] for old in deleted]
+            self.steps.append(Deletes(table, rows, self._to_send(table_schema, deleted)))
+        for columns, pairs in _by_columns(table_schema, updated).items():
+            rows = [[*table_schema.key_of(old), row_hash(old), *(new[at] for at in columns)] for old, new in pairs]
+            old_images = self._to_send(table_schema, [old for old, _ in pairs])
+            self.steps.append(Updates(table, list(columns), rows, old_images))
+        if inserted:
+            self.steps.append(Inserts(table, inserted))
+
+    def _to_send(self, table_schema: TableSchema, old_images: list[Image]) -> list[Image]:
+        """Return the old images of a step, or [] if apply should read them (rule: predicted results)."""
+        if table_schema.hidden_key or self._old_row_bytes > OLD_ROW_BYTES:
+            return []
+        self._old_row_bytes += sum(sum(map(length_hint, image), len(image)) for image in old_images)
+        return old_images if self._old_row_bytes <= OLD_ROW_BYTES else []
+
+
+def _by_columns(
+    table_schema: TableSchema, updated: list[tuple[Image, Image]]
+) -> dict[tuple[int, ...], list[tuple[Image, Image]]]:
+    """Group updates by the columns to set. All that change a unique column form one group, as they may swap values."""
+    groups = defaultdict(list)
+    unique_columns: set[int] = set()
+    unique_updates = []
+    for old, new in updated:
+        changed = tuple(position for position, value in enumerate(new) if value != old[position])
+        if table_schema.unique.isdisjoint(changed):
+            groups[changed].append((old, new))
+        else:
+            unique_columns.update(changed)
+            unique_updates.append((old, new))
+    if unique_updates:
+        groups[tuple(sorted(unique_columns))] = unique_updates
+    return groups

@@ -1,0 +1,75 @@
+"""The SQL that converts the text of a value to its column's type, and compares it with the column.
+
+Every name is qualified, because rows are applied under the search path of their origin.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from raftlog.state_machine.transactions.table_schema import quoted
+
+# A lateral subquery that describes the type `t`. Its columns are the arguments of ColumnType.of().
+DESCRIPTION: Final = """
+WITH RECURSIVE domains (type, base) AS (
+    VALUES (t.oid, t.typbasetype)
+    UNION ALL
+    SELECT p.oid, p.typbasetype FROM domains JOIN pg_type p ON p.oid = domains.base
+)
+SELECT
+    ARRAY[(SELECT nspname FROM pg_namespace WHERE oid = t.typnamespace), t.typname]::text[],
+    ARRAY[(SELECT nspname FROM pg_namespace WHERE oid = b.typnamespace), b.typname]::text[],
+    coalesce(equality.nspname, 'pg_catalog'),
+    b.typcategory <> 'A' AND coalesce(equality.oprcanhash, b.typtype = 'e' OR b.oid = 'varchar'::regtype),
+    EXISTS (SELECT FROM pg_cast WHERE castsource = 'text'::regtype AND casttarget = b.oid)
+        AND NOT EXISTS (SELECT FROM pg_cast WHERE castsource = 'bpchar'::regtype AND casttarget = b.oid)
+FROM domains JOIN pg_type b ON b.oid = domains.type AND domains.base = 0
+LEFT JOIN LATERAL (
+    SELECT nspname, oprcanhash FROM pg_operator o JOIN pg_namespace n ON n.oid = oprnamespace
+    WHERE (oprname, oprleft, oprright) = ('=', b.oid, b.oid) AND b.typtype = 'b' ORDER BY o.oid LIMIT 1
+) AS equality ON true"""
+
+
+def identifier(*parts: str) -> str:
+    """Quote a name so that it means the same in statements with and without parameters, where `%` is special."""
+    return ".".join(map(_without_percent, parts))
+
+
+def _without_percent(name: str) -> str:
+    if "%" not in name:
+        return quoted(name)
+    return "U&" + quoted(name).replace("\\", "\\\\").replace("%", "\\0025")
+
+
+class ColumnType(NamedTuple):
+    """The arguments and results of the methods are SQL expressions."""
+
+    name: str
+    base: str  # the same as `name`, unless that is a domain
+    equals: str  # the operator
+    is_hashable: bool  # whether `= ANY(array)` takes constant time
+    source: str  # the string type from which a cast calls the type's input function
+
+    @classmethod
+    def of(
+        cls, name: list[str], base: list[str], operator_schema: str, is_hashable: bool, has_cast: bool
+    ) -> ColumnType:
+        """`has_cast`: a cast from text is defined, as for regclass. It may not accept all of the type's output."""
+        equals = f"OPERATOR({identifier(operator_schema)}.=)"
+        source = "text::bpchar" if has_cast else "text"
+        return cls(identifier(*name), identifier(*base), equals, is_hashable, source)
+
+    def to_store(self, text: str) -> str:
+        if self.name == self.base:
+            return self.to_compare(text)
+        # An outer join can leave NULL in a column whose domain forbids it. An empty subquery does the same.
+        return (
+            f"(SELECT {self.to_compare('v')}::{self.name} FROM (VALUES ({text}::text)) AS one (v) WHERE v IS NOT NULL)"
+        )
+
+    def to_compare(self, text: str) -> str:
+        """Leaves out the domain, whose constraints a stored value may violate."""
+        return f"{text}::{self.source}::{self.base}"
+
+    def without_domain(self, column: str) -> str:
+        return column if self.name == self.base else f"{column}::{self.base}"
