@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
@@ -85,6 +85,10 @@ _NOT_REPLICATED: Final = (
     "the statement was rolled back, because its code has changed a role, database, tablespace, subscription or large "
     "object, which other hosts would miss. Change those on each server through a separate connection, and use a bytea "
     "column instead of a large object"
+)
+_UNREPEATABLE: Final = (
+    "a deferred trigger, or code that COPY runs, has changed the schema, which other hosts cannot repeat. Make that "
+    "change in a statement of its own, or in a trigger that fires during an INSERT, UPDATE or DELETE"
 )
 _PREPARED_ELSEWHERE: Final = (
     "a statement that changes the schema cannot EXECUTE a prepared statement, because other hosts do not have that. "
@@ -298,6 +302,9 @@ class StatementInterceptor(Transaction):
                 self._send_call(self.session, call)
         elif info.names_read_only and info.sets_context and self.may_write:
             self._make_read_only(call)
+        elif info.word == "SET" and "constraints" in info.words and self._may_have_deferred_code():
+            with self._unrepeatable_code():
+                self._send_call(self.session, call)
         elif self._note(info):
             self._run_code(call)
         elif info.kind is StatementKind.SCHEMA or (
@@ -384,10 +391,11 @@ class StatementInterceptor(Transaction):
             if is_implicit:
                 self.rollback()
 
-    def _send_in_savepoint(self, name: str, call: Call) -> None:
+    @contextmanager
+    def _in_savepoint(self, name: str) -> Iterator[None]:
         """An error must abort the enclosing transaction or savepoint, because that releases its locks."""
         try:
-            self._send_call(self.session, call)
+            yield
         except psycopg.Error as error:
             if error.sqlstate != MANY_ROWS and self.session.status is TransactionStatus.INERROR:
                 with suppress(errors.RaiseException):
@@ -401,10 +409,38 @@ class StatementInterceptor(Transaction):
         if isinstance(call.cursor, psycopg.ServerCursor) or call.info.word == "DECLARE":  # it runs as rows are fetched
             self._send_call(self.session, call)
             return
-        session = self.session
+        before = self._before_code()
+        with self._in_savepoint("raftlog_code"):
+            self._send_call(self.session, call)
+        if not self._after_code(before):
+            self._replicate_as_sql(call)
+
+    @contextmanager
+    def _unrepeatable_code(self) -> Iterator[None]:
+        """Wrap a COPY or deferred triggers. Other hosts cannot repeat those, so they must not change the schema."""
+        before = self._before_code()
+        with self._in_savepoint("raftlog_code"):
+            yield
+        if not self._after_code(before):
+            self._refuse_and_abort(_UNREPEATABLE)
+
+    def _may_have_deferred_code(self) -> bool:
+        is_usable = self.session.status is TransactionStatus.INTRANS
+        return self.ran_code and is_usable and self.session.schema.has_deferrable_triggers()
+
+    def _commit_open(self) -> None:
+        if self._may_have_deferred_code():
+            with self._unrepeatable_code():
+                self.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+        super()._commit_open()
+
+    def _before_code(self) -> Counts:
         begin = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
-        before = Counts(*session.run(begin)[0][0])
-        self._send_in_savepoint("raftlog_code", call)
+        return Counts(*self.session.run(begin)[0][0])
+
+    def _after_code(self, before: Counts) -> bool:
+        """Keep the effects of the code and return True, or roll them back because they include a schema change."""
+        session = self.session
         after = Counts(*session.run(COUNT)[0][0])
         if after.not_replicated != before.not_replicated:
             session.run(_UNDO_CODE)
@@ -412,8 +448,7 @@ class StatementInterceptor(Transaction):
         refreshed = self._refreshed_by_code() if after.compared != before.compared else []
         if refreshed is None or after.unreadable != before.unreadable:
             session.run(_UNDO_CODE)
-            self._replicate_as_sql(call)
-            return
+            return False
         if after.is_read_only and not before.is_read_only:  # releasing the savepoint would undo that
             session.run("CLOSE raftlog_before")
             self.listens.append(("raftlog_code", ""))
@@ -422,6 +457,7 @@ class StatementInterceptor(Transaction):
             session.run("CLOSE raftlog_before; RELEASE raftlog_code")
         for view in refreshed:
             self._note_refresh(view)
+        return True
 
     def _refreshed_by_code(self) -> list[Refilled] | None:
         """Return the views that code has refreshed, or None if its captured rows cannot describe its other effects."""
@@ -483,9 +519,8 @@ class StatementInterceptor(Transaction):
         """Try a statement, and keep its effects if it changes only temporary objects. Raises NotReplicable."""
         session = self.session
         before = CatalogState(*session.run(f"SAVEPOINT raftlog_temporary; {STATE}")[0][0])
-        self._send_in_savepoint(
-            "raftlog_temporary", call._replace(sql=self._merged(call.sql, call.parameters), parameters=None)
-        )
+        with self._in_savepoint("raftlog_temporary"):
+            self._send_call(session, call._replace(sql=self._merged(call.sql, call.parameters), parameters=None))
         after = CatalogState(*session.run(STATE)[0][0])
         names = [*before.temporary_names, *after.temporary_names]
         uses_temporary = before.temporary != after.temporary or not call.info.words.isdisjoint(names)
@@ -542,9 +577,11 @@ class StatementInterceptor(Transaction):
             self.raise_if_dead()
             self.ensure_open(writes=info.kind is StatementKind.WRITE)
             try:
-                self.ran_code |= self._note(info)
+                runs_code = self._note(info)
+                self.ran_code |= runs_code
                 cursor.use_session(self.session)
-                yield
+                with self._unrepeatable_code() if runs_code else nullcontext():
+                    yield
                 if is_alone:
                     self.commit()
             finally:
@@ -575,7 +612,8 @@ class StatementInterceptor(Transaction):
             return False
         self.execute_internally(f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}")
         try:
-            self._send_in_savepoint("raftlog_large", call)
+            with self._in_savepoint("raftlog_large"):
+                self._send_call(self.session, call)
             return True
         except psycopg.Error as error:
             if error.sqlstate != MANY_ROWS:

@@ -6,10 +6,12 @@ import psycopg
 import pytest
 from django.db import DatabaseError
 
+from raftlog.client.exceptions import NotReplicable
 from tests.backends.postgresql import Cluster, connect, settings
 
 TABLES = "CREATE TABLE note (id serial PRIMARY KEY)"
 ADD = "INSERT INTO note DEFAULT VALUES RETURNING id"
+DEFERRED = "CONSTRAINT TRIGGER react AFTER INSERT ON note INITIALLY DEFERRED FOR EACH ROW"
 MODES = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
 STATE = """
 SELECT relname,
@@ -20,10 +22,10 @@ UNION ALL SELECT 'cast', castsource::regtype::text FROM pg_cast WHERE oid >= 163
 UNION ALL SELECT 'operator', oprname FROM pg_operator WHERE oid >= 16384 ORDER BY 1"""
 
 
-def trigger(body):
+def trigger(body, kind="TRIGGER react AFTER INSERT ON note"):
     return (
         f"CREATE FUNCTION react() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NULL; END $$;"
-        "CREATE TRIGGER react AFTER INSERT ON note EXECUTE FUNCTION react()"
+        f"CREATE {kind} EXECUTE FUNCTION react()"
     )
 
 
@@ -62,6 +64,19 @@ SCRIPTS = {
         *(trigger("REFRESH MATERIALIZED VIEW total"), ADD, ADD, "TABLE total"),
         *("BEGIN", ADD, "SAVEPOINT s", ADD, "ROLLBACK TO s", "COMMIT", "DROP FUNCTION react CASCADE"),
         *(trigger("REFRESH MATERIALIZED VIEW CONCURRENTLY total"), ADD, ADD),
+    ],
+    "a trigger that the statement does not name": [
+        "CREATE TABLE parted (id int REFERENCES note ON DELETE CASCADE) PARTITION BY LIST (id)",
+        "CREATE TABLE part PARTITION OF parted DEFAULT; CREATE VIEW seen AS TABLE parted",
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM part",
+        trigger("REFRESH MATERIALIZED VIEW total", "TRIGGER react AFTER INSERT OR DELETE ON part FOR EACH ROW"),
+        *(ADD, "INSERT INTO parted VALUES (1)", "TABLE total", "INSERT INTO seen VALUES (1)", "TABLE total"),
+        *("DELETE FROM note", "TABLE total"),
+    ],
+    "a deferred trigger": [
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM note",
+        trigger("REFRESH MATERIALIZED VIEW total", DEFERRED),
+        *(ADD, "TABLE total", "BEGIN", ADD, "SET CONSTRAINTS ALL IMMEDIATE", "COMMIT", "TABLE total"),
     ],
     "a trigger that truncates": [
         *("CREATE TABLE copied (id int)", trigger("TRUNCATE copied; INSERT INTO copied TABLE note"), ADD, ADD),
@@ -108,3 +123,19 @@ def test_a_script_ends_as_on_the_stock_backend(django_db_blocker, name):
         cluster.assert_equal()
         for host in cluster.hosts:
             assert host.replica.connection.execute(STATE).fetchall() == stock.execute(STATE).fetchall()
+
+
+def test_a_trigger_of_copy_may_refresh_a_view_but_not_change_the_schema(django_db_blocker):
+    def copy(row):
+        with follower.connection.cursor() as cursor, cursor.copy("COPY note FROM STDIN") as rows:
+            rows.write_row([row])
+
+    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as cluster:
+        follower = cluster.hosts[1]
+        follower.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM note")
+        follower.run(trigger("REFRESH MATERIALIZED VIEW total; IF 2 IN (TABLE note) THEN CREATE TABLE t (); END IF"))
+        copy(1)
+        with pytest.raises(NotReplicable, match="changed the schema"):
+            copy(2)
+        assert follower.run("TABLE total") == [(1,)]
+        cluster.assert_equal()

@@ -65,10 +65,22 @@ SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.rel
 _VOLATILE: Final = """
 SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
 WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
-# Tables whose triggers or rules run on a write.
+# Tables and views on which a write may run triggers or rules, also those of a table that the write is passed on to.
 _TRIGGERED: Final = """
-SELECT relname FROM pg_class WHERE oid IN (SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1')
-    OR oid IN (SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%')"""
+WITH RECURSIVE passes_on (source, target) AS (
+    SELECT inhparent, inhrelid FROM pg_inherits
+    UNION ALL SELECT confrelid, conrelid FROM pg_constraint
+    WHERE contype = 'f' AND NOT (confdeltype IN ('a', 'r') AND confupdtype IN ('a', 'r'))
+    UNION ALL SELECT ev_class, refobjid FROM pg_rewrite r
+    JOIN pg_depend ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
+    WHERE r.oid >= 16384
+), triggered (id) AS (
+    SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1'
+    UNION SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%'
+    UNION SELECT source FROM passes_on JOIN triggered ON id = target
+)
+SELECT relname FROM pg_class WHERE oid IN (TABLE triggered)"""
+_DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
 _REFERENCED: Final = """
 SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.{other}
 JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.{own} = %s"""
@@ -245,6 +257,9 @@ class Schema:
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
         return self._names(_VOLATILE), self._names(_TRIGGERED)
+
+    def has_deferrable_triggers(self) -> bool:
+        return bool(self._names(_DEFERRABLE_TRIGGERS))
 
     def _names(self, sql: str) -> frozenset[str]:
         if sql not in self._catalog.names:
