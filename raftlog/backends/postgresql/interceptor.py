@@ -23,14 +23,13 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
-from raftlog.backends.postgresql import upkeep
+from raftlog.backends.postgresql import stored_code, upkeep
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS, NOT_CAPTURING
 from raftlog.backends.postgresql.read_only import read_only_block, send_read_only
-from raftlog.backends.postgresql.schema import catalog_changes
 from raftlog.backends.postgresql.schema.altering import Altering
-from raftlog.backends.postgresql.schema.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
+from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.sql import rewriting
@@ -46,14 +45,6 @@ from raftlog.state_machine.transactions.write_set import Replay, Statement
 # Gives the application's cursor a result without rows, for a statement that raftlog has run in another form.
 _NO_RESULT: Final = "SET LOCAL raftlog.rows_left = ''"
 _MODES: Final = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
-_UNDO_CODE: Final = "ROLLBACK TO raftlog_code; RELEASE raftlog_code"
-_ABORT: Final = "DO $$ BEGIN RAISE 'raftlog aborts this transaction, whose last statement has failed'; END $$"
-# Whether TRUNCATE may remove rows that its capture trigger does not see: those that a snapshot or a policy hides, and
-# those that a later BEFORE TRUNCATE trigger writes.
-_HIDES_ROWS: Final = """
-SELECT current_setting('transaction_isolation') !~ '^read '
-    OR EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND row_security_active(oid))
-    OR EXISTS (SELECT FROM pg_trigger WHERE tgtype & 34 = 34 AND tgname <> 'raftlog_truncate')"""
 # How long a large statement waits for its tables, in ms. It gives up before PostgreSQL would look for a deadlock,
 # unless only a vacuum is in the way, because that look is also what interrupts autovacuum.
 _LOCK_TIMEOUT: Final = """
@@ -77,19 +68,6 @@ _REFUSED_OBJECTS: Final = {
     f"{UNLOGGED_SQL} AND age(c.xmin) <= 0": "is unlogged, so it would be emptied on a host that crashes, but not on "
     "the others; remove UNLOGGED",
 }
-_MIXED: Final = (
-    "a statement that changes the schema cannot use temporary objects too, because other hosts do not have them. "
-    "Create the table first, and fill it with INSERT"
-)
-_NOT_REPLICATED: Final = (
-    "the statement was rolled back, because its code has changed a role, database, tablespace, subscription or large "
-    "object, which other hosts would miss. Change those on each server through a separate connection, and use a bytea "
-    "column instead of a large object"
-)
-_UNREPEATABLE: Final = (
-    "a deferred trigger, or code that COPY runs, has changed the schema, which other hosts cannot repeat. Make that "
-    "change in a statement of its own, or in a trigger that fires during an INSERT, UPDATE or DELETE"
-)
 _PREPARED_ELSEWHERE: Final = (
     "a statement that changes the schema cannot EXECUTE a prepared statement, because other hosts do not have that. "
     "Write out its query instead"
@@ -172,12 +150,6 @@ class StatementInterceptor(Transaction):
                 raise NotReplicable(str(error.diag.message_primary)) from None
             raise
 
-    def _refuse_and_abort(self, reason: str) -> NoReturn:
-        """Fail a statement that has already run, as an error of the server would."""
-        with suppress(errors.RaiseException):
-            self.session.run(_ABORT)
-        raise NotReplicable(reason)
-
     # BEGIN, COMMIT and ROLLBACK (rule: transaction statements)
 
     def _begin_block(self, call: Call) -> None:
@@ -235,7 +207,7 @@ class StatementInterceptor(Transaction):
         if is_open:
             session.run("SAVEPOINT raftlog_syntax")
         with suppress(errors.RaiseException, errors.InFailedSqlTransaction):
-            session.run(f"{_ABORT};\n{sql}")
+            session.run(f"{stored_code.ABORT};\n{sql}")
         if is_open:
             session.run("ROLLBACK TO raftlog_syntax; RELEASE raftlog_syntax")
 
@@ -293,28 +265,34 @@ class StatementInterceptor(Transaction):
             self._send_call(self.session, call)
         elif info.kind is StatementKind.SEVERAL:
             self._run_several(call)
-        elif info.word in ("LISTEN", "UNLISTEN"):
-            self.listens.append(("", self._merged(call.sql, call.parameters)))
-            self._send_call(self.session, call._replace(sql=_NO_RESULT, parameters=None))
-        elif info.word == "RESET" and "all" in info.words:
-            self._note(info)
-            with self.session.capture.preserved():
-                self._send_call(self.session, call)
         elif info.names_read_only and info.sets_context and self.may_write:
             self._make_read_only(call)
-        elif info.word == "SET" and "constraints" in info.words and self._may_have_deferred_code():
-            with self._unrepeatable_code():
-                self._send_call(self.session, call)
+        elif info.kind is StatementKind.SESSION:
+            self._change_session(call)
         elif self._note(info):
             self._run_code(call)
-        elif info.kind is StatementKind.SCHEMA or (
-            info.word == "TRUNCATE" and self.execute_internally(_HIDES_ROWS)[0][0]
-        ):
+        elif info.kind is StatementKind.SCHEMA or (info.word == "TRUNCATE" and stored_code.hides_rows(self.session)):
             self._change_schema(call._replace(info=replace(info, kind=StatementKind.SCHEMA)))
         elif not (self._may_be_large(call) and self._run_limited(call)):
             self._send_call(self.session, call)
         if any("advisory" in name for name in info.calls):  # it guards things outside the database
             self.router.confirm(0.0)
+
+    def _change_session(self, call: Call) -> None:
+        info = call.info
+        if info.word in ("LISTEN", "UNLISTEN"):
+            self.listens.append(("", self._merged(call.sql, call.parameters)))
+            self._send_call(self.session, call._replace(sql=_NO_RESULT, parameters=None))
+            return
+        self._note(info)
+        if info.word == "RESET" and "all" in info.words:
+            with self.session.capture.preserved():
+                self._send_call(self.session, call)
+        elif info.word == "SET" and "constraints" in info.words and stored_code.may_be_deferred(self):
+            with stored_code.unrepeatable(self):
+                self._send_call(self.session, call)
+        else:
+            self._send_call(self.session, call)
 
     def _make_read_only(self, call: Call) -> None:
         """The commit must write its marker. Releasing a savepoint is the only way back to read-write mode."""
@@ -391,17 +369,6 @@ class StatementInterceptor(Transaction):
             if is_implicit:
                 self.rollback()
 
-    @contextmanager
-    def _in_savepoint(self, name: str) -> Iterator[None]:
-        """An error must abort the enclosing transaction or savepoint, because that releases its locks."""
-        try:
-            yield
-        except psycopg.Error as error:
-            if error.sqlstate != MANY_ROWS and self.session.status is TransactionStatus.INERROR:
-                with suppress(errors.RaiseException):
-                    self.session.run(f"ROLLBACK TO {name}; RELEASE {name}; {_ABORT}")
-            raise
-
     def _run_code(self, call: Call) -> None:
         """Capture the rows that the code writes. If it changes the schema, restart it as a schema statement."""
         self.router.setting_names |= settings.own_names(call.sql, call.parameters)
@@ -409,82 +376,17 @@ class StatementInterceptor(Transaction):
         if isinstance(call.cursor, psycopg.ServerCursor) or call.info.word == "DECLARE":  # it runs as rows are fetched
             self._send_call(self.session, call)
             return
-        before = self._before_code()
-        with self._in_savepoint("raftlog_code"):
-            self._send_call(self.session, call)
-        if not self._after_code(before):
-            self._replicate_as_sql(call)
-
-    @contextmanager
-    def _unrepeatable_code(self) -> Iterator[None]:
-        """Wrap a COPY or deferred triggers. Other hosts cannot repeat those, so they must not change the schema."""
-        before = self._before_code()
-        with self._in_savepoint("raftlog_code"):
-            yield
-        if not self._after_code(before):
-            self._refuse_and_abort(_UNREPEATABLE)
-
-    def _may_have_deferred_code(self) -> bool:
-        is_usable = self.session.status is TransactionStatus.INTRANS
-        return self.ran_code and is_usable and self.session.schema.has_deferrable_triggers()
+        with suppress(stored_code.SchemaChanged):
+            with stored_code.observed(self):
+                self._send_call(self.session, call)
+            return
+        self._replicate_as_sql(call)
 
     def _commit_open(self) -> None:
-        if self._may_have_deferred_code():
-            with self._unrepeatable_code():
+        if stored_code.may_be_deferred(self):
+            with stored_code.unrepeatable(self):
                 self.session.run("SET CONSTRAINTS ALL IMMEDIATE")
         super()._commit_open()
-
-    def _before_code(self) -> Counts:
-        begin = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
-        return Counts(*self.session.run(begin)[0][0])
-
-    def _after_code(self, before: Counts) -> bool:
-        """Keep the effects of the code and return True, or roll them back because they include a schema change."""
-        session = self.session
-        after = Counts(*session.run(COUNT)[0][0])
-        if after.not_replicated != before.not_replicated:
-            session.run(_UNDO_CODE)
-            self._refuse_and_abort(_NOT_REPLICATED)
-        refreshed = self._refreshed_by_code() if after.compared != before.compared else []
-        if refreshed is None or after.unreadable != before.unreadable:
-            session.run(_UNDO_CODE)
-            return False
-        if after.is_read_only and not before.is_read_only:  # releasing the savepoint would undo that
-            session.run("CLOSE raftlog_before")
-            self.listens.append(("raftlog_code", ""))
-            self.may_be_read_only = True
-        else:
-            session.run("CLOSE raftlog_before; RELEASE raftlog_code")
-        for view in refreshed:
-            self._note_refresh(view)
-        return True
-
-    def _refreshed_by_code(self) -> list[Refilled] | None:
-        """Return the views that code has refreshed, or None if its captured rows cannot describe its other effects."""
-        session = self.session
-        (old,), (new,), ((has_temporary,),) = session.run(
-            f"FETCH raftlog_before; {STATE}; SELECT pg_my_temp_schema() <> 0"
-        )
-        before, after = CatalogState(*old), CatalogState(*new)
-        session.has_temporary = has_temporary
-        refilled = catalog_changes.refilled(session.cursor, before, after)
-        views = [each for each in refilled if each.is_view]
-        if after.permanent == before.permanent and (views == refilled or not session.run(_HIDES_ROWS)[0][0][0]):
-            return views
-        if after.temporary != before.temporary or session.run(catalog_changes.USES_TEMPORARY)[0][0][0]:
-            session.run(_UNDO_CODE)
-            raise NotReplicable(_MIXED)
-        return None
-
-    def _note_refresh(self, view: Refilled) -> None:
-        """Have every host refresh a materialized view, after the rows captured so far."""
-        session = self.session
-        own_settings = settings.read(session.cursor, self.router.setting_names)
-        own_settings.pop("role", None)  # the code may have had another, and the view's query runs as its owner anyway
-        self.altered = self.altered or Altering(session)
-        self.altered.note_refreshed(view.oid)
-        sql = f"REFRESH MATERIALIZED VIEW {view.sql_name} WITH {'DATA' if view.is_populated else 'NO DATA'}"
-        session.capture.note(Statement(sql, [], own_settings))
 
     def _change_schema(self, call: Call) -> None:
         may_be_temporary = self.session.has_temporary or call.info.names_temporary
@@ -513,13 +415,13 @@ class StatementInterceptor(Transaction):
         """Abort the transaction if other hosts could not maintain an object that it has made."""
         for sql, refusal in _REFUSED_OBJECTS.items():
             for (name,) in settings.query(self.session.cursor, sql):
-                self._refuse_and_abort(f"{name} {refusal}")
+                stored_code.refuse_and_abort(self.session, f"{name} {refusal}")
 
     def _changes_temporary(self, call: Call) -> bool:
         """Try a statement, and keep its effects if it changes only temporary objects. Raises NotReplicable."""
         session = self.session
         before = CatalogState(*session.run(f"SAVEPOINT raftlog_temporary; {STATE}")[0][0])
-        with self._in_savepoint("raftlog_temporary"):
+        with stored_code.in_savepoint(self.session, "raftlog_temporary"):
             self._send_call(session, call._replace(sql=self._merged(call.sql, call.parameters), parameters=None))
         after = CatalogState(*session.run(STATE)[0][0])
         names = [*before.temporary_names, *after.temporary_names]
@@ -531,7 +433,7 @@ class StatementInterceptor(Transaction):
         session.run("ROLLBACK TO raftlog_temporary; RELEASE raftlog_temporary")
         if uses_temporary:
             session.has_temporary = True
-            raise NotReplicable(_MIXED)
+            raise NotReplicable(stored_code.MIXED)
         return False
 
     def _savepoint(self, call: Call) -> None:
@@ -580,7 +482,7 @@ class StatementInterceptor(Transaction):
                 runs_code = self._note(info)
                 self.ran_code |= runs_code
                 cursor.use_session(self.session)
-                with self._unrepeatable_code() if runs_code else nullcontext():
+                with stored_code.unrepeatable(self) if runs_code else nullcontext():
                     yield
                 if is_alone:
                     self.commit()
@@ -612,7 +514,7 @@ class StatementInterceptor(Transaction):
             return False
         self.execute_internally(f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}")
         try:
-            with self._in_savepoint("raftlog_large"):
+            with stored_code.in_savepoint(self.session, "raftlog_large"):
                 self._send_call(self.session, call)
             return True
         except psycopg.Error as error:

@@ -35,7 +35,8 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
     SELECT string_agg(concat_ws(' ', a.attnum, a.atttypid, a.attgenerated), ';' ORDER BY a.attnum),
         coalesce(array_agg(e.oid || e.enumlabel) FILTER (WHERE e.oid IS NOT NULL), '{{}}'),
         coalesce(bool_or(b.typtype = 'c' OR b.typname LIKE 'reg%'), false)
-    FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
+    FROM pg_attribute a
+    CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) t  -- or it is scanned for each table
     JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
                                    ELSE t.oid END
     LEFT JOIN pg_enum e ON e.enumtypid = b.oid

@@ -97,8 +97,8 @@ UNION ALL SELECT unnest('{pg_locks,pg_stat_activity,pg_sequences,pg_prepared_xac
 UNION ALL SELECT relname FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class WHERE c.oid >= 16384 AND relkind = 'v'
     AND (ev_action::text ~ 'SQLVALUEFUNCTION|:hasForUpdate true' OR EXISTS (
         SELECT FROM regexp_matches(ev_action::text, ':(funcid|relid) (\d+)', 'g') AS used
-        WHERE used[2]::oid <> c.oid AND used[2]::oid IN (
-            SELECT oid FROM calls UNION ALL SELECT oid FROM pg_class WHERE relkind IN ('v', 'S'))))"""
+        WHERE used[2]::oid <> c.oid AND used[2]::oid = ANY (ARRAY(
+            SELECT oid FROM calls UNION ALL SELECT oid FROM pg_class WHERE relkind IN ('v', 'S')))))"""
 
 
 class _Column(NamedTuple):
