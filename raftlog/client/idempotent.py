@@ -242,7 +242,8 @@ def position(alias: str) -> tuple[int, int]:
     if not has_tables(connections[alias]):
         return 0, 0
     # Every entry changes this row. Querying it without a WHERE clause keeps it out of the read set.
-    return AppliedIndex.objects.using(alias).values_list("applied_index", "log_time").first() or (0, 0)
+    current = AppliedIndex.objects.using(alias).order_by("-applied_index")  # see applied.CURRENT_ROW
+    return current.values_list("applied_index", "log_time").first() or (0, 0)
 
 
 def log_time(alias: str) -> int:

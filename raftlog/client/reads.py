@@ -27,6 +27,7 @@ from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import InsideTransaction
 from raftlog.runtime import clock, forks, staleness
 from raftlog.state_machine.commands.context import is_applying
+from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.questions import is_inside_transaction
 
@@ -65,7 +66,7 @@ def applied_here(alias: str) -> int:
     port_of(connections[alias]).fetch_open_results()
     try:
         with connections[alias].cursor() as cursor:
-            cursor.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1")
+            cursor.execute(f"SELECT applied_index FROM raftlog_appliedindex {CURRENT_ROW}")
             row = cursor.fetchone()
     except DatabaseError:
         return 0

@@ -27,6 +27,7 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.component import AskPeer, Component, request
 from raftlog.runtime.server import RaftServer
+from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import (
@@ -137,7 +138,8 @@ class PrimaryKeeper(Component):
             connection.watch = self._check_server_timeout
             self._gate, self._own = Gate(connection), quoted(own_schema(connection.cursor()))
         gate, before = self._gate, self.primary
-        ((versions,),) = gate.connection.execute(f"SELECT versions FROM {self._own}.raftlog_appliedindex".encode())
+        sql = f"SELECT versions FROM {self._own}.raftlog_appliedindex {CURRENT_ROW}"
+        ((versions,),) = gate.connection.execute(sql.encode())
         recent = decode_recent(versions)
         self.primary = primary = recent.primary
         self._state.apply_pace.is_eager = self.is_primary  # a prepared transaction keeps its locks until it is applied

@@ -19,6 +19,7 @@ from raftlog.backends.postgresql.sessions import Session
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import clock, forks
+from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import Primary
@@ -60,8 +61,9 @@ class PrimaryLost(TransactionConflict):
 
 def primary_of(session: Session) -> Primary | None:
     """Return the primary as of the last entry that this session's database has applied."""
+    table = f"{quoted(session.schema.project_schema)}.raftlog_appliedindex"
     try:
-        (rows,) = session.run(f"SELECT versions FROM {quoted(session.schema.project_schema)}.raftlog_appliedindex")
+        (rows,) = session.run(f"SELECT versions FROM {table} {CURRENT_ROW}")
     except errors.UndefinedTable:
         return None
     return decode_recent(rows[0][0]).primary if rows and rows[0][0] else None

@@ -28,20 +28,35 @@ NOT_ALONE: Final = (
 )
 # Vendor-specific SQL for the statements that create raftlog's tables.
 DIALECTS: Final = {
-    "sqlite": {"bytes": "blob", "key": "integer", "options": " WITHOUT ROWID", "empty": f"x'{EMPTY.hex()}'"},
-    "postgresql": {"bytes": "bytea", "key": "bigint", "options": "", "empty": f"decode('{EMPTY.hex()}', 'hex')"},
+    "sqlite": {
+        "bytes": "blob",
+        "key": "integer",
+        "options": " WITHOUT ROWID",
+        "empty": f"x'{EMPTY.hex()}'",
+        "row_key": "id",
+    },
+    "postgresql": {
+        "bytes": "bytea",
+        "key": "bigint",
+        "options": "",
+        "empty": f"decode('{EMPTY.hex()}', 'hex')",
+        "row_key": "applied_index",
+    },
 }
+# Ends a frequent query of the row. While a long transaction holds a snapshot, PostgreSQL keeps every old version of the
+# row. With the applied index as its key, the current version is found without reading those.
+CURRENT_ROW: Final = "ORDER BY applied_index DESC LIMIT 1"
 # `versions` (of rows and tables) is NULL until one of raftlog's backends has used the database. See
 # tables.AppliedIndex for the other columns.
 ROW: Final = (
-    "CREATE TABLE IF NOT EXISTS raftlog_appliedindex (id integer NOT NULL PRIMARY KEY CHECK (id = 1), "
+    "CREATE TABLE IF NOT EXISTS raftlog_appliedindex (id integer NOT NULL CHECK (id = 1), "
     "schema_version integer NOT NULL, cluster_id varchar(32) NOT NULL, applied_index bigint NOT NULL, "
     "applied_term bigint NOT NULL, log_time bigint NOT NULL, fingerprint {bytes} NOT NULL, "
     "diverged text NOT NULL, versions {bytes}, sessions {bytes}, "
-    f"feature_version integer NOT NULL DEFAULT {FIRST})",
+    f"feature_version integer NOT NULL DEFAULT {FIRST}, PRIMARY KEY ({{row_key}}))",
     "INSERT INTO raftlog_appliedindex (id, schema_version, cluster_id, applied_index, applied_term, log_time, "
-    f"fingerprint, diverged) VALUES (1, {SCHEMA_VERSION}, '', 0, 0, 0, {{empty}}, '') "
-    "ON CONFLICT DO NOTHING",
+    f"fingerprint, diverged) SELECT 1, {SCHEMA_VERSION}, '', 0, 0, 0, {{empty}}, '' "
+    "WHERE NOT EXISTS (SELECT 1 FROM raftlog_appliedindex) ON CONFLICT DO NOTHING",
 )
 
 

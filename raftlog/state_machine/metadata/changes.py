@@ -19,7 +19,7 @@ import msgspec
 from django.db import transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from raftlog.state_machine.metadata.applied import DIALECTS
+from raftlog.state_machine.metadata.applied import CURRENT_ROW, DIALECTS
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, is_same
 
@@ -43,12 +43,12 @@ FEED_TABLES: Final = (
     "began_after bigint NOT NULL)",
 )
 # A single statement sees a consistent state of the database on both vendors.
-_READ: Final = """
+_READ: Final = f"""
 SELECT a.cluster_id, a.applied_index, f.began_after, c.last_index, c.changes
-FROM raftlog_appliedindex a
+FROM (SELECT cluster_id, applied_index FROM raftlog_appliedindex {CURRENT_ROW}) a
 LEFT JOIN raftlog_changefeed f ON f.id = 1
 LEFT JOIN (SELECT last_index, changes FROM raftlog_change WHERE last_index > %s ORDER BY last_index LIMIT %s) c ON 1 = 1
-WHERE a.id = 1 ORDER BY c.last_index"""
+ORDER BY c.last_index"""
 
 
 class Group(msgspec.Struct, array_like=True, gc=False):

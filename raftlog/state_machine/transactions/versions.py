@@ -103,6 +103,7 @@ class BaseVersions(ABC):
     vendor: str
     placeholder: str
     own: str  # the prefix for the names of raftlog's tables
+    current_row = ""  # applied.CURRENT_ROW, where the database needs it
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
@@ -129,11 +130,11 @@ class BaseVersions(ABC):
     # Queries
 
     def positions(self) -> Recent:
-        return self._open or decode_recent(self._rows("SELECT versions FROM {}raftlog_appliedindex")[0][0])
+        return self._open or decode_recent(self._metadata("versions"))
 
     def feature_version(self) -> int:
         """Return the cluster's feature version in the state that this transaction sees (rule: feature version)."""
-        return int(self._rows("SELECT feature_version FROM {}raftlog_appliedindex")[0][0])
+        return int(self._metadata("feature_version"))
 
     def table(self, name: str) -> TableVersions:
         return self.positions().tables.get(name) or self._due.tables.get(name) or self._stored_table(name)
@@ -251,6 +252,9 @@ class BaseVersions(ABC):
 
     def _rows(self, sql: str, *parameters: object) -> Any:
         return self._cursor.execute(sql.format(self.own), parameters).fetchall()
+
+    def _metadata(self, column: str) -> Any:
+        return self._rows(f"SELECT {column} FROM {{}}raftlog_appliedindex {self.current_row}")[0][0]
 
     def _write(self, sql: str, parameters: Sequence[object]) -> None:
         self._cursor.execute(sql, parameters)

@@ -111,6 +111,31 @@ def test_a_batch_takes_one_round_trip(tmp_path, size):
         ]
 
 
+def test_a_held_snapshot_does_not_make_commits_read_the_old_versions_of_the_metadata():
+    blocks = "SELECT pg_stat_get_xact_blocks_fetched('raftlog_appliedindex'::regclass)"
+    with started() as node, postgresql.connect(connection.settings_dict) as application:
+
+        def blocks_read():
+            """Return how many blocks of the table a transaction reads when it begins, and then its entry."""
+            with application.transaction():
+                before = application.execute(blocks).fetchone()[0]
+                application.execute("SELECT raftlog.enter(0)")
+                total = application.execute(blocks).fetchone()[0] - before
+            applying = connection.local_transaction.execute_internally
+            applying("SELECT pg_stat_force_next_flush()")
+            before = applying(blocks.replace("xact_", ""))[0][0]
+            node.apply([])
+            applying("SELECT pg_stat_force_next_flush()")
+            return total + applying(blocks.replace("xact_", ""))[0][0] - before
+
+        node.other.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        node.apply([])
+        first = blocks_read()
+        for _ in range(400):
+            node.apply([])
+        assert blocks_read() <= first + 2
+
+
 def test_a_large_old_row_is_read_instead_of_sent():
     with started() as node:
         row = ("1", None, "x" * OLD_ROW_BYTES)

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.schema.column_types import identifier
+from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions import versions
 
 # Table -> its columns with their types. Those before `changed` are the key.
@@ -29,6 +30,7 @@ class Versions(versions.BaseVersions):
 
     vendor = "postgresql"
     placeholder = "%s"
+    current_row = CURRENT_ROW
     _cursor: Pipeline
 
     def __init__(self, cursor: Pipeline, schema: str) -> None:

@@ -22,6 +22,7 @@ from psycopg import errors
 from psycopg.sql import quote
 
 from raftlog.runtime import clock
+from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions.table_schema import quoted
 
 BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transaction for now
@@ -127,13 +128,14 @@ SELECT gid {_PREPARED} AND (prepared < now() - %s * interval '1 s'
 
 def objects(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's tables and functions. `project_schema` has the apply metadata."""
-    # Only a superuser or the same role may finish a prepared transaction.
+    # Only a superuser or the same role may finish a prepared transaction. A session keeps the function's plans, which
+    # must still suit the metadata table after that has grown.
     enter = f"""CREATE OR REPLACE FUNCTION raftlog.enter(
     read_index bigint, OUT applied bigint, OUT schema_version bigint, OUT can_prepare boolean
-) {OPTIONS} AS $$
+) {OPTIONS} SET enable_seqscan = off AS $$
 BEGIN
     FOR attempt IN 1..200 LOOP
-        SELECT applied_index INTO applied FROM {quoted(project_schema)}.raftlog_appliedindex;
+        SELECT applied_index INTO applied FROM {quoted(project_schema)}.raftlog_appliedindex {CURRENT_ROW};
         IF applied >= read_index AND NOT raftlog.is_unprepared_lost() THEN
             schema_version := raftlog.schema_version();
             can_prepare := current_setting('max_prepared_transactions') <> '0'
