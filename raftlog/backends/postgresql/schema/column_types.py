@@ -20,7 +20,8 @@ SELECT
     ARRAY[(SELECT nspname FROM pg_namespace WHERE oid = t.typnamespace), t.typname]::text[],
     ARRAY[(SELECT nspname FROM pg_namespace WHERE oid = b.typnamespace), b.typname]::text[],
     coalesce(equality.nspname, 'pg_catalog'),
-    b.typcategory <> 'A' AND coalesce(equality.oprcanhash, b.typtype = 'e' OR b.oid = 'varchar'::regtype),
+    b.typcategory <> 'A' AND b.typdelim = ','
+        AND coalesce(equality.oprcanhash, b.typtype = 'e' OR b.oid = 'varchar'::regtype),
     EXISTS (SELECT FROM pg_cast WHERE castsource = 'text'::regtype AND casttarget = b.oid)
         AND NOT EXISTS (SELECT FROM pg_cast WHERE castsource = 'bpchar'::regtype AND casttarget = b.oid)
 FROM domains JOIN pg_type b ON b.oid = domains.type AND domains.base = 0
@@ -47,7 +48,7 @@ class ColumnType(NamedTuple):
     name: str
     base: str  # the same as `name`, unless that is a domain
     equals: str  # the operator
-    is_hashable: bool  # whether `= ANY(array)` takes constant time
+    is_hashable: bool  # whether `= ANY(array)` accepts a list from psycopg, and takes constant time
     source: str  # the string type from which a cast calls the type's input function
 
     @classmethod
