@@ -141,6 +141,8 @@ def _migrate_own_app(alias: str) -> None:
     parameters = {key: value for key, value in ours.get_connection_params().items() if key != "factory"} | factories
     plain.get_connection_params = parameters.copy
     try:
+        if plain.vendor == "postgresql":  # the site may have been made read-only for the adoption
+            plain.cursor().execute("SET default_transaction_read_only = off")
         # Django may commit a migration and its record separately. fake_initial covers a kill between the two.
         call_command("migrate", "raftlog", database=alias, fake_initial=True, verbosity=0, skip_checks=True)
     finally:

@@ -20,6 +20,7 @@ from raftlog.conf import Settings
 from raftlog.runtime import clock
 from raftlog.snapshots.file import rename_durably
 from raftlog.snapshots.unreplicated import inspect_database
+from raftlog.state_machine.port import port_of
 from raftlog.storage.data_directory import LOCK
 from raftlog.storage.filesystem import RealFileSystem
 
@@ -126,6 +127,7 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
         found = raw.execute(_TABLES_AND_VIEWS.encode()).fetchall()
         if not found:
             return []
+        port_of(connections[alias]).end_transactions(raw)  # a prepared one would keep its locks forever
         _dump(alias, target)
         with raw.transaction():
             for kind, name in found:

@@ -88,6 +88,9 @@ class TableReader(Protocol):
 
     def snapshot(self) -> AbstractContextManager[Snapshot]: ...
 
+    def has_interrupted_commit(self) -> bool:
+        """Whether snapshot() is impossible until the node has applied an entry that it crashed on (rule: commit)."""
+
     def close(self) -> None: ...
 
 

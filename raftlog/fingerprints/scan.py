@@ -8,6 +8,7 @@ checksum everywhere. A host with other rows then differs from its own checksum, 
 
 from __future__ import annotations
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
@@ -19,6 +20,7 @@ from raftlog.consensus.entries import RESERVE
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.fingerprints.compare import REPAIR_ADVICE, AskPeer, Comparison
 from raftlog.fingerprints.differences import BY_HAND, LIKELY_CAUSE, ScanEnded, pausing, remainders
+from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.component import Component, request
 from raftlog.runtime.ports import APPLIED, REFUSED
@@ -27,6 +29,8 @@ from raftlog.state_machine.failures import SESSION_EXPIRED, is_damage, refusal_o
 from raftlog.state_machine.held import Watch
 from raftlog.state_machine.transactions.fingerprint import Remainder
 from raftlog.state_machine.transactions.write_set import Checksum, reservation
+
+logger = logging.getLogger("raftlog.divergence")
 
 INTERVAL: Final = 1.0  # seconds between looks for work
 SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
@@ -37,6 +41,9 @@ PROPOSAL_TIMEOUT: Final = 1.0  # seconds; short, so that the node can stop
 REST_AFTER_CHANGE: Final = 1.0
 REST_ROUTINE: Final = 9.0
 MAX_REST: Final = 0.5  # seconds
+INTERRUPTED: Final = (
+    "this host crashed during a commit, so its tables are not checked for edits before a snapshot replaces them"
+)
 
 
 class Scanner(Component):
@@ -108,6 +115,11 @@ class Scanner(Component):
         pause, history = pausing(self.stopping, rest, MAX_REST), self._watch.history
         try:
             with closing(self._comparison.open_reader()) as reader:
+                # The node can no longer apply that entry, so only the snapshot ends this state.
+                if before_snapshot and reader.has_interrupted_commit():
+                    fields = log_fields("scan_failed", node=self._node_id, reason=INTERRUPTED)
+                    logger.warning("%s: %s", self._node_id, INTERRUPTED, extra=fields)
+                    return False
                 for table, index, found in remainders(reader, pause, tables):
                     if history is not self._watch.history and not before_snapshot:
                         return False  # the database was replaced

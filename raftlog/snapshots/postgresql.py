@@ -64,6 +64,11 @@ _DUMP: Final = (
     "--no-unlogged-table-data",
     "--no-sync",
 )
+# The project may have other defaults for its role, its database or its connections.
+_OWN_SETTINGS: Final = (
+    "SET statement_timeout = 0; SET lock_timeout = 0; SET default_transaction_read_only = off; "
+    "SET default_transaction_isolation = 'read committed'"
+)
 _SIZE: Final = "pg_database_size(current_database())"
 _OWN_RELATIONS: Final = (
     "string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm') "
@@ -164,6 +169,8 @@ def replace(
     alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
     """Like install(), after `move_aside` has made a copy of the old database."""
+    with _session(alias, f"the transactions on DATABASES[{alias!r}] could not be ended") as connection:
+        port_of(connections[alias]).end_transactions(connection)  # a prepared one may have locked a table
     move_aside()
     return install(alias, path, header, on_progress)
 
@@ -342,7 +349,7 @@ def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]
     """Open a separate connection in autocommit mode, bypassing Django and raftlog."""
     parameters = _parameters(alias) | overrides
     with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
-        connection.execute("SET statement_timeout = 0; SET lock_timeout = 0")
+        connection.execute(_OWN_SETTINGS)
         yield connection
 
 

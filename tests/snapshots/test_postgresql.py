@@ -8,6 +8,7 @@ import psycopg
 import pytest
 from django.db import connections, transaction
 
+from raftlog.backup import adopt, empty
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
 from raftlog.consensus.entries import NO_OP_PAYLOAD
@@ -368,3 +369,27 @@ def test_a_dry_run_finds_what_the_server_cannot_load_and_changes_nothing(databas
     assert names(database) == ["newer"]
     scratch = "SELECT 'raftlog_scratch_' || oid FROM pg_database WHERE datname = current_database()"
     assert database.run(f"SELECT datname FROM pg_database WHERE datname = ({scratch})") == []
+
+
+def test_a_reader_never_finds_the_tables_of_an_installed_snapshot_empty(database, tmp_path):
+    stand_at(database, 7)
+    snapshot_of(tmp_path / "snapshot")
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        database.connection.begin_consistent(raw)
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+        with pytest.raises(psycopg.OperationalError):  # the installation has ended its session
+            raw.execute("SELECT applied_index FROM raftlog_appliedindex")
+
+
+def test_the_nodes_connections_write_although_the_projects_are_read_only(database, tmp_path):
+    stand_at(database, 7)
+    database.connection.close()
+    database.connection.settings_dict["OPTIONS"]["options"] = "-c default_transaction_read_only=on"
+    snapshot_of(tmp_path / "snapshot")
+    snapshots.dry_run_snapshot(ALIAS, tmp_path / "snapshot", is_live=True)
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert snapshots.make_durable(ALIAS) == 7
+    module.vacuum(ALIAS, lambda done, total: None)
+    adopt._drop_own_tables(ALIAS)
+    adopt._migrate_own_app(ALIAS)
+    assert empty._drop_everything(ALIAS, tmp_path / "dump")

@@ -15,7 +15,7 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields, record
-from raftlog.backends.postgresql.locks.gate import begin_consistent
+from raftlog.backends.postgresql.locks.gate import begin_consistent, has_interrupted_commit
 from raftlog.backends.postgresql.schema.column_types import identifier
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import own_schema
@@ -45,6 +45,9 @@ class TableReader:
 
     def close(self) -> None:
         self._connection.close()
+
+    def has_interrupted_commit(self) -> bool:
+        return has_interrupted_commit(self._connection)
 
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[Snapshot]:

@@ -33,6 +33,9 @@ class TableReader:
     def close(self) -> None:
         self._connection.close()
 
+    def has_interrupted_commit(self) -> bool:
+        return False  # the rows and the apply metadata commit together
+
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
         self._connection.execute("BEGIN")

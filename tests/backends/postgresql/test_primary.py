@@ -2,6 +2,7 @@
 
 import threading
 from contextlib import closing
+from unittest.mock import Mock, patch
 
 import psycopg
 import pytest
@@ -15,6 +16,7 @@ from raftlog.client.exceptions import (
     TransactionNotProposed,
     TransactionOutcomeUnknown,
 )
+from raftlog.fingerprints.scan import Scanner
 from raftlog.state_machine.transactions.certify import ApplyStatus
 from raftlog.state_machine.transactions.write_set import Abort, decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster, connect
@@ -388,3 +390,25 @@ def test_truncate_at_serializable_does_not_count_as_a_read(cluster):
     one.run("TRUNCATE worded")
     one.run("COMMIT")
     assert other.run(COUNT) == []
+
+
+@pytest.mark.parametrize("is_committed", [True, False], ids=["marker", "prepared schema change"])
+def test_a_primary_that_crashed_during_a_commit_may_be_replaced_by_a_snapshot(cluster, monkeypatch, is_committed):
+    primary, follower, _ = cluster.hosts
+    comparison = Mock(open_reader=primary.connection.table_reader, driver_error=psycopg.Error, divergence=None)
+    scanner = Scanner(Mock(), Mock(), comparison, None, None)
+    monkeypatch.setattr(gate, "CUT_TIMEOUT", 0.05)
+    monkeypatch.setattr(gate, "FINISH_TIMEOUT", 0.05)
+    bodies = []
+
+    def crash(write_set, body, *others):
+        bodies.append(body)
+        raise TransactionOutcomeUnknown("the primary's node has crashed", "")
+
+    with patch.object(follower, "commit", crash), pytest.raises(TransactionOutcomeUnknown):
+        follower.run(ADD if is_committed else "ALTER TABLE worded ADD later int")
+    if is_committed:
+        primary.replica.connection.execute(f"COMMIT PREPARED '{prepared(primary)[0]}'")
+    assert scanner.find_edits() == ""
+    follower.commit(None, bodies[0], None, None)
+    assert scanner.scan(0.0, before_snapshot=True)

@@ -27,6 +27,7 @@ from raftlog.state_machine.transactions.table_schema import quoted
 
 BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transaction for now
 CUT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
+FINISH_TIMEOUT: Final = 2.0  # seconds in which a node that applies its log finishes a commit
 UNPREPARED: Final = "-unprepared"  # ends the gid of such a transaction
 _NEVER_VISIBLE: Final = 2**62  # an xid
 LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advisory locks
@@ -124,6 +125,14 @@ _PREPARED: Final = "FROM pg_prepared_xacts WHERE database = current_database() A
 _ABANDONED: Final = f"""
 SELECT gid {_PREPARED} AND (prepared < now() - %s * interval '1 s'
     OR split_part(gid, '-', 2) NOT IN (SELECT pid::text FROM pg_stat_activity UNION SELECT '0'))"""
+_OWN_TABLES: Final = """
+SELECT to_regclass('raftlog.markers') IS NOT NULL, (
+    SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class
+    WHERE relname = 'raftlog_appliedindex' AND relkind = 'r' ORDER BY oid LIMIT 1)"""
+# The commits that keep readers out: those with a visible marker, and prepared changes to the schema.
+_UNFINISHED: Final = f"""
+SELECT gid FROM raftlog.markers
+UNION SELECT virtualtransaction FROM pg_locks WHERE {_HERE} AND pid IS NULL AND mode = 'AccessExclusiveLock'"""
 
 
 def objects(project_schema: str) -> tuple[str, ...]:
@@ -163,14 +172,29 @@ def awaiting_end(gid: str) -> str:
 def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
     """Begin a read-only transaction whose rows are exactly those of its applied index. Raises psycopg.Error."""
     deadline = clock.monotonic() + CUT_TIMEOUT
-    has_markers = execute("SELECT to_regclass('raftlog.markers') IS NOT NULL").fetchall()[0][0]
+    ((has_markers, metadata),) = execute(_OWN_TABLES).fetchall()
+    # Installing a snapshot replaces all tables, and the new ones look empty to an older MVCC snapshot. This lock is
+    # taken before the MVCC snapshot, and keeps an installation from committing after it.
+    lock = f"LOCK {metadata} IN ACCESS SHARE MODE" if metadata else ""
     while clock.monotonic() < deadline:
-        execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+        execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}")
         if not (has_markers and execute("SELECT FROM raftlog.markers LIMIT 1").rowcount):
             return
         execute("ROLLBACK")
         clock.sleep(0.001)
     raise psycopg.OperationalError("this host's node has not finished applying a transaction: start the node")
+
+
+def has_interrupted_commit(connection: psycopg.Connection[Any]) -> bool:
+    """Return whether a commit keeps readers out and is not finished, as after a crash of the primary's node."""
+    if not connection.execute(_OWN_TABLES).fetchall()[0][0]:
+        return False
+    deadline = clock.monotonic() + FINISH_TIMEOUT
+    unfinished = set(connection.execute(_UNFINISHED.encode()))
+    while unfinished and clock.monotonic() < deadline:
+        clock.sleep(0.01)
+        unfinished &= set(connection.execute(_UNFINISHED.encode()))
+    return bool(unfinished)
 
 
 class Gate:

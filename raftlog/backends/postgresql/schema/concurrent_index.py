@@ -147,6 +147,7 @@ def rule_out_unfinished(applying: psycopg.Connection[Any], error: psycopg.Error)
             error,
             extra=log_fields("apply_held_up", about="unfinished index", reason=str(error)),
         )
+        connection.execute("SET default_transaction_read_only = off")
         with Unblocker(connection).watching():
             drop_unfinished(connection)
     raise psycopg.OperationalError("an unfinished index was dropped, so the entry is applied again")
