@@ -87,6 +87,17 @@ def refuse_unlogged(alias: str) -> None:
                 )
 
 
+def refuse_missing_privileges(alias: str) -> None:
+    """Raise BackupError if the node could not read and write all rows, for example under forced row security."""
+    if connections[alias].vendor == "postgresql":
+        from raftlog.backends.postgresql.schema.roles import problems_of_this_host
+
+        with connections[alias].wrap_database_errors:
+            problems = problems_of_this_host(alias)
+        if problems:
+            raise BackupError("\n".join([*problems, "The other hosts need the same. Nothing was changed."]))
+
+
 def adopt(settings: Settings) -> Configuration:
     """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 

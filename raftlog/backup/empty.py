@@ -121,7 +121,7 @@ def _move_file(path: Path, stamp: str) -> list[str]:
 
 def _drop_everything(alias: str, target: Path) -> list[str]:
     """Atomically drop every table and view of a PostgreSQL database, along with raftlog's schema."""
-    from raftlog.snapshots import extension_tables, postgresql
+    from raftlog.snapshots import extension_tables, postgresql, privileges
 
     with postgresql.connected(alias) as raw:
         found = raw.execute(_TABLES_AND_VIEWS.encode()).fetchall()
@@ -134,6 +134,7 @@ def _drop_everything(alias: str, target: Path) -> list[str]:
                 raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
             raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")
             extension_tables.reset(raw)
+            privileges.reset_default_privileges(raw)
     return [f"{len(found)} tables and views of DATABASES[{alias!r}] are now in {target} (restore them with pg_restore)"]
 
 

@@ -62,6 +62,9 @@ class PinnedReader:
         self.pinned = self._stack.enter_context(self._reader.snapshot())
         return self.pinned
 
+    def has_interrupted_commit(self) -> bool:
+        return False  # it has its snapshot already
+
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
         with self.lock:

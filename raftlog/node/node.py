@@ -376,8 +376,10 @@ class Node:
         yield lost_writes
         if connections[settings.database].vendor == "postgresql":
             from raftlog.node.index_builder import IndexBuilder
+            from raftlog.node.role_survey import RoleSurvey
 
             yield IndexBuilder(settings, service, self._peers.ask)
+            yield RoleSurvey(settings, service, self._peers.ask)
             yield from self._primary_components(service, machine)
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving

@@ -16,7 +16,7 @@ import psycopg
 from django.db import connections
 
 from raftlog.backends.postgresql.locks.gate import Gate
-from raftlog.backends.postgresql.pooling import direct_parameters, published_address
+from raftlog.backends.postgresql.pooling import node_parameters, published_address
 from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.sessions import WatchedConnection
 from raftlog.client.server_log import ServerLog
@@ -59,7 +59,7 @@ class PrimaryKeeper(Component):
         self.primary: Primary | None = None  # as of the last check
         self.on_change: Callable[[], None] = lambda: None
         self._settings, self._service, self._state, self._ask = settings, service, service.state, ask
-        self._parameters = connections[settings.database].get_connection_params() | direct_parameters()
+        self._parameters = connections[settings.database].get_connection_params() | node_parameters()
         self._parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
         self._address = published_address(settings.database)
         self._log = ServerLog(service, timeout=1.0)

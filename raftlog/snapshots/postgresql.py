@@ -10,8 +10,8 @@ dropped. An extension that is not relocatable, such as PostGIS, is dropped and r
 that point. If the role may not move an extension, as is usual for a non-superuser, the transaction instead drops the
 project's objects at the start, and all readers block until it ends.
 
-The `raftlog` schema is local to this host, so it is neither dumped nor replaced. Owners,
-privileges, tablespaces and publications are also host-specific and are left out.
+The `raftlog` schema is local to this host, so it is neither dumped nor replaced. Tablespaces and publications are also
+host-specific and are left out. Owners and privileges are kept (privileges.py).
 
 These functions are stateless. Each runs on the caller's thread and opens its own connection.
 """
@@ -51,8 +51,6 @@ _DUMP: Final = (
     "--format=plain",
     "--encoding=UTF8",
     "--exclude-schema=raftlog",
-    "--no-owner",
-    "--no-privileges",
     "--no-blobs",
     "--compress=1",  # shrinks the text to a third at little cost
     # The change feed is local to this node.
@@ -67,7 +65,7 @@ _DUMP: Final = (
 # The project may have other defaults for its role, its database or its connections.
 _OWN_SETTINGS: Final = (
     "SET statement_timeout = 0; SET lock_timeout = 0; SET default_transaction_read_only = off; "
-    "SET default_transaction_isolation = 'read committed'"
+    "SET default_transaction_isolation = 'read committed'; SET ROLE NONE"
 )
 _SIZE: Final = "pg_database_size(current_database())"
 _OWN_RELATIONS: Final = (
@@ -238,6 +236,7 @@ def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], N
     """Apply cancels the statement if it blocks a schema entry, so it gets a second attempt."""
     with _session(alias, f"{statement.sql} failed") as connection:
         connection.execute("SELECT set_config('search_path', %s, false)", (statement.search_path,))
+        connection.execute("SELECT set_config('role', %s, false)", (statement.role,))
         try:
             _run(connection, statement.sql, meanwhile)
         except psycopg.errors.QueryCanceled:
@@ -298,7 +297,7 @@ def _restore(
         for kind, name in connection.execute(_OBJECTS).fetchall():
             connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
     # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
-    with load(connection, path, header.database_bytes, on_progress):
+    with load(connection, path, header.database_bytes, on_progress, port_of(connections[alias]).site_role()):
         connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
@@ -370,8 +369,8 @@ def _source(alias: str) -> str:
 
 def _parameters(alias: str) -> dict[str, Any]:
     connection = connections[alias]
-    direct = port_of(connection).direct_parameters()
-    return {**connection.get_connection_params(), **direct, "cursor_factory": psycopg.Cursor}
+    own = port_of(connection).node_parameters()
+    return {**connection.get_connection_params(), **own, "cursor_factory": psycopg.Cursor}
 
 
 def _pg_dump(
@@ -402,7 +401,7 @@ def _pg_dump(
             output = errors.read().decode("utf-8", "replace").strip()
             raise SnapshotError(
                 f"pg_dump failed ({process.returncode}): {output}. "
-                "Check that pg_dump is at least as new as the server, and that the role owns the database"
+                "Check that pg_dump is at least as new as the server, and run `manage.py raft check`"
             )
 
 
@@ -413,7 +412,13 @@ def _session(alias: str, what: str, **overrides: Any) -> Iterator[psycopg.Connec
         with connected(alias, **overrides) as connection:
             yield connection
     except psycopg.errors.InsufficientPrivilege as error:
-        hint = "the role must own the database and its objects (ALTER DATABASE … OWNER TO …)"
+        hint = (
+            "the site's role must own the database (ALTER DATABASE … OWNER TO …), and the node's role must be a member "
+            "of each role that owns an object (GRANT … TO …)"
+        )
         raise SnapshotError(f"{what}: {str(error).strip()}; {hint}") from error
     except psycopg.Error as error:
+        if error.diag.source_function == "get_role_oid":
+            hint = "Have a superuser create that role on this host's server (CREATE ROLE …)"
+            raise SnapshotError(f"{what}: {error.diag.message_primary}. {hint}") from error
         raise SnapshotError(f"{what}: {str(error).strip()}. See PostgreSQL's log, and try again") from error

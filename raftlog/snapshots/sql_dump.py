@@ -18,6 +18,7 @@ from typing import IO, Any, Final, cast
 
 import psycopg
 
+from raftlog.snapshots import privileges
 from raftlog.snapshots.file import Progress
 from raftlog.snapshots.hooks import PartReader
 from raftlog.state_machine import check_constraints
@@ -49,8 +50,12 @@ def heading(name: str, kind: str) -> bytes:
 
 
 @contextlib.contextmanager
-def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress) -> Iterator[None]:
+def load(
+    connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress, site_role: str
+) -> Iterator[None]:
     """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
+    privileges.prepare(connection)
+    are_schemas_open = True
     with (
         path.open("rb") as file,
         gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump,
@@ -60,9 +65,11 @@ def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress
         for kind, name, sql in _objects(dump):
             if kind == PREAMBLE.encode():
                 _run_preamble(connection, sql)
-            elif kind == b"SCHEMA":
-                connection.execute(sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1))
-                connection.execute(SEARCH_EVERY_SCHEMA)
+            elif kind in (b"ACL", b"DEFAULT ACL"):  # they follow the objects and their owners
+                if are_schemas_open:
+                    privileges.reset_schemas(connection)
+                    are_schemas_open = False
+                privileges.restore_grants(connection, sql)
             elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
                 # From PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path.
                 if functions is None and name != EXTENSION_ROWS.encode():
@@ -74,15 +81,36 @@ def load(connection: psycopg.Connection[Any], path: Path, size: int, on_progress
                     for block in _rows(dump):
                         copy.write(block)
                         on_progress(file.tell(), size)
-            elif kind == b"CHECK CONSTRAINT":  # it follows the rows if it is NOT VALID, or if it depends on its table
-                check_constraints.run_statement(connection.cursor(), sql.decode())
-            elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
-                connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
             else:
-                connection.execute(sql)
+                _create(connection, kind, name, sql, site_role)
+    if are_schemas_open:
+        privileges.reset_schemas(connection)
     yield
     _alter(connection, functions or [], "RESET search_path")
     connection.execute("RESET search_path")
+
+
+def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: bytes, site_role: str) -> None:
+    if kind == b"SCHEMA":
+        sql = sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1)
+        if name == b"public":
+            privileges.restore_public_schema(connection, sql)
+        else:
+            connection.execute(sql)
+        privileges.open_schemas(connection)
+        connection.execute(SEARCH_EVERY_SCHEMA)
+    elif kind == b"CHECK CONSTRAINT":  # it follows the rows if it is NOT VALID, or if it depends on its table
+        check_constraints.run_statement(
+            connection.cursor(), sql.decode(), lambda text: connection.execute(text.encode())
+        )
+    elif kind == b"EXTENSION":
+        privileges.create_extension(connection, sql, site_role)
+    elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
+        connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
+    elif kind == b"MATERIALIZED VIEW DATA":  # its query runs as the view's owner, to whom policies may apply
+        connection.execute(b"SET row_security = on;" + sql)
+    else:
+        connection.execute(sql)
 
 
 def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:

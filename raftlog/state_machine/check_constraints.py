@@ -143,14 +143,14 @@ def write_rows(cursor: psycopg.Cursor[Any], table: int, write: Callable[[], obje
             write()
 
 
-def run_statement(cursor: psycopg.Cursor[Any], sql: str) -> None:
+def run_statement(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> None:
     """Run a schema statement. One that only adds or validates a CHECK succeeds even if rows violate that by now."""
-    error = _attempt(cursor, partial(cursor.execute, sql.encode()))
-    if error is not None and not _run_without_validation(cursor, sql):
+    error = _attempt(cursor, partial(execute, sql))
+    if error is not None and not _run_without_validation(cursor, sql, execute):
         raise error
 
 
-def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str) -> bool:
+def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> bool:
     """Returns False for a statement that does anything else than to add or validate one CHECK constraint."""
     words = Words(postgresql_tokens(sql))
     top = [position for position in words.at_top() if words[position] != ";"]
@@ -165,7 +165,7 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str) -> bool:
     elif "CHECK" in keywords and words.has(("ADD",), ("CHECK", "CONSTRAINT")):
         before = set(cursor.execute(_NOT_VALID).fetchall())
         last = max(position for position in range(len(words)) if words[position] != ";")
-        cursor.execute(f"{sql[: words.tokens[last].stop]} NOT VALID".encode())
+        execute(f"{sql[: words.tokens[last].stop]} NOT VALID")
         found = [row for row in cursor.execute(_NOT_VALID).fetchall() if row not in before]
     else:
         return False

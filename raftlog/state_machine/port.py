@@ -154,9 +154,13 @@ class BackendPort:
     def note_replaced(self, raw: Any) -> None:
         """PostgreSQL: called in the transaction that installs a snapshot, before it commits."""
 
-    def direct_parameters(self) -> dict[str, Any]:
-        """Return the connection parameters that replace those of DATABASES to bypass a pooler."""
+    def node_parameters(self) -> dict[str, Any]:
+        """Return the parameters that replace those of DATABASES on the node's own connections."""
         return {}
+
+    def site_role(self) -> str:
+        """PostgreSQL: return the role under which the project's statements run."""
+        raise NotImplementedError
 
     def pooler_problem(self) -> str:
         """Return why the node cannot get sessions of its own with this connection's database, or ""."""

@@ -6,6 +6,7 @@ ENGINE = "raftlog.backends.postgresql".
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from typing import Any
 
 import psycopg
@@ -22,8 +23,15 @@ from raftlog.backends.postgresql.apply.apply_port import ApplyPort
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.locks import gate
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
-from raftlog.backends.postgresql.pooling import NEEDS_DIRECT, direct_parameters, is_node_thread
+from raftlog.backends.postgresql.pooling import (
+    NEEDS_DIRECT,
+    direct_parameters,
+    is_node_thread,
+    node_parameters,
+    site_role,
+)
 from raftlog.backends.postgresql.reading import TableReader
+from raftlog.backends.postgresql.schema.ownership import assign_own_objects
 from raftlog.backends.postgresql.schema.setup import start_session
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
@@ -42,6 +50,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
         self._is_direct = is_node_thread()  # whether it bypasses pools (pooling.py)
+        self._has_node_role = False  # whether it logs in as the node's own role, to apply the log
 
     def get_connection_params(self) -> dict[str, Any]:
         params: dict[str, Any] = super().get_connection_params()
@@ -49,6 +58,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             raise ImproperlyConfigured(
                 f"settings.DATABASES[{self.alias!r}]['OPTIONS']['isolation'] is for SQLite: use 'isolation_level'."
             )
+        if self._has_node_role:
+            return params | node_parameters()
         return params | direct_parameters() if self._is_direct else params
 
     @property
@@ -125,7 +136,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             raw.execute(f"DELETE FROM raftlog.markers; {gate.SCHEMA_CHANGES}".encode())
 
     def table_reader(self) -> TableReader:
-        return TableReader({**self.get_connection_params(), **direct_parameters(), "cursor_factory": psycopg.Cursor})
+        return TableReader({**self.get_connection_params(), **node_parameters(), "cursor_factory": psycopg.Cursor})
 
     # Pools
 
@@ -156,18 +167,45 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             if self.pool or direct_parameters():
                 self.close()
             self._is_direct = True
+        if not (self._has_node_role or log_for(self.alias).is_inline) and "user" in node_parameters():
+            self.close()
+            self._has_node_role = True
         self.ensure_connection()
         if self.connection.has_pooler and not self.local_transaction.log.is_inline:
             raise ApplyStopped(NEEDS_DIRECT)
         with self.wrap_database_errors:  # the node survives only Django's errors
-            return super().open_apply_port()
+            if self._has_node_role:  # Django has switched to OPTIONS["assume_role"], if there is one
+                self.local_transaction.execute_internally("SET ROLE NONE")
+            port = super().open_apply_port()
+            self._assign_own_objects()
+            return port
 
-    def direct_parameters(self) -> dict[str, Any]:
-        return direct_parameters()
+    @contextlib.contextmanager
+    def applying(self) -> Iterator[Any]:
+        """Afterwards the project may use this connection again, so it must not keep the node's role."""
+        try:
+            with super().applying() as port:
+                yield port
+                self._assign_own_objects()  # the block may have created some
+        finally:
+            if self._has_node_role:
+                self.close()
+                self._has_node_role = False
+
+    def _assign_own_objects(self) -> None:
+        if self._has_node_role:
+            with self.wrap_database_errors, self.local_transaction.internal():
+                assign_own_objects(self.local_transaction.local.cursor, self.site_role())
+
+    def node_parameters(self) -> dict[str, Any]:
+        return node_parameters()
+
+    def site_role(self) -> str:
+        return site_role(self.alias)
 
     def pooler_problem(self) -> str:
         found = []
-        for own in ({}, direct_parameters()):
+        for own in ({}, node_parameters()):
             parameters: dict[str, Any] = self.get_connection_params() | own | {"cursor_factory": psycopg.Cursor}
             with self.wrap_database_errors, psycopg.Connection.connect(**parameters, autocommit=True) as connection:
                 found.append(start_session(connection.cursor()))

@@ -28,6 +28,7 @@ from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS, NOT_CAPTURING
 from raftlog.backends.postgresql.read_only import read_only_block, send_read_only
+from raftlog.backends.postgresql.schema import roles
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
@@ -403,8 +404,11 @@ class StatementInterceptor(Transaction):
         capture.before_statement()
         self.altered = self.altered or Altering(session)
         own_settings = settings.read(session.cursor, self.router.setting_names)
+        role_check = roles.RoleCheck(session.cursor, self.log, own_settings)
         with self.altered.statement(text), capture.paused():
             self._send_call(session, call._replace(sql=text))
+        if refusal := role_check.refusal(text, call.info):
+            stored_code.refuse_and_abort(session, refusal)
         self.execute_internally("SELECT raftlog.install()")
         self._check_new_objects()
         rewriting.rewrite_definitions(session.cursor)
@@ -545,6 +549,8 @@ class StatementInterceptor(Transaction):
         )
         if not isolation.startswith("read ") or (step := examine()) is None:
             return False
+        if not roles.can_replay(session.cursor, self.log, step.settings["role"], session.schema.sql_name(step.table)):
+            return False
         tables = [session.schema.sql_name(name) for name in step.reads]
         ((timeout,),) = settings.query(session.cursor, _LOCK_TIMEOUT, tables)
         try:
@@ -590,7 +596,9 @@ class StatementInterceptor(Transaction):
     def _build_index(self, call: Call, index: ConcurrentIndex) -> bool:
         """Have the nodes build an index, and commit the entry that adopts it. Returns False if this node could not."""
         after, cursor = self.log.read_index(), self.router.use(self.local).cursor
-        if index.obstacle or index.exists(cursor):
+        # The nodes' sessions may write, so a read-only one runs the statement itself and gets PostgreSQL's error.
+        is_read_only = self.local.run("SHOW transaction_read_only") == [[("on",)]]
+        if is_read_only or index.obstacle or index.exists(cursor):
             return False
         missing = index.build(settings.read(cursor, self.router.setting_names), after)
         if index.obstacle:

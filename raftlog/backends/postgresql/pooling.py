@@ -2,10 +2,12 @@
 
 Applications may use both. The node keeps settings, prepared statements and locks in its sessions, and must never wait
 for a connection that a blocked application holds. Its connections therefore bypass both (rule: direct connections).
+They may also log in as a role of their own, which has privileges that the project must not have (rule: roles).
 """
 
 from __future__ import annotations
 
+import getpass
 import os
 import re
 import threading
@@ -23,6 +25,7 @@ NEEDS_DIRECT: Final = (
     "RAFTLOG['DIRECT_CONNECTION'] to the parameters that reach the server itself, for example 'port=5432'"
 )
 _LOCAL: Final = re.compile(r"[/@]|localhost$|127\.|::1$")
+_CREDENTIALS: Final = ("user", "password", "passfile", "sslcert", "sslkey", "sslpassword")
 _ACROSS_HOSTS: Final = {
     "connect_timeout": 2,
     "keepalives_idle": 5,
@@ -37,13 +40,29 @@ KEEP_ALIVE: Final = (
 )
 
 
-def direct_parameters() -> dict[str, Any]:
-    """Return the connection parameters that replace those of DATABASES to bypass a pooler. Raises SettingsError."""
+def node_parameters() -> dict[str, Any]:
+    """Return the parameters that replace those of DATABASES on the node's own connections. Raises SettingsError."""
     try:
         return dict(conninfo_to_dict(load_settings().direct_connection))
     except psycopg.ProgrammingError:  # its message may contain the password
         message = "RAFTLOG['DIRECT_CONNECTION'] is not a libpq connection string."
         raise SettingsError([Problem("E004", "DIRECT_CONNECTION", message, "Use the form 'port=5432'.")]) from None
+
+
+def direct_parameters() -> dict[str, Any]:
+    """Like node_parameters(), for a connection that bypasses a pooler but runs the project's code as its own role."""
+    parameters = node_parameters()
+    if "user" not in parameters:
+        return parameters
+    return {name: value for name, value in parameters.items() if name not in _CREDENTIALS}
+
+
+def site_role(alias: str) -> str:
+    """Return the role under which the project's statements run, unless they choose another."""
+    database = connections[alias].settings_dict
+    options = database["OPTIONS"]
+    user = database["USER"] or options.get("user") or os.environ.get("PGUSER") or getpass.getuser()
+    return str(options.get("assume_role") or user)
 
 
 def published_address(alias: str) -> str:

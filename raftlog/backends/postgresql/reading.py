@@ -40,6 +40,7 @@ class TableReader:
         self._cursor = self._connection.cursor()
         for name, value in CANONICAL.items():
             self._cursor.execute(f"SET {name} = '{value}'".encode())
+        self._cursor.execute("SET row_security = off")  # a policy then raises an error, instead of hiding rows
         # Kept between snapshots, so that a scan reads the catalog only once.
         self._schema = Schema(self._cursor, own_schema(self._cursor))
 

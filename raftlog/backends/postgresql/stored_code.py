@@ -27,10 +27,13 @@ from raftlog.state_machine.transactions.write_set import Statement
 
 ABORT: Final = "DO $$ BEGIN RAISE 'raftlog aborts this transaction, whose last statement has failed'; END $$"
 # Whether TRUNCATE may remove rows that its capture trigger does not see: those that a snapshot or a policy hides, and
-# those that a later BEFORE TRUNCATE trigger writes.
+# those that a later BEFORE TRUNCATE trigger writes. Also, the trigger needs the SELECT privilege, and the nodes DELETE.
 _HIDES_ROWS: Final = """
 SELECT current_setting('transaction_isolation') !~ '^read '
     OR EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND row_security_active(oid))
+    OR EXISTS (SELECT FROM pg_class WHERE relkind = 'r' AND relacl IS NOT NULL AND oid >= 16384
+                   AND has_table_privilege(oid, 'TRUNCATE')
+                   AND NOT (has_table_privilege(oid, 'SELECT') AND has_table_privilege(relowner, oid, 'DELETE')))
     OR EXISTS (SELECT FROM pg_trigger WHERE tgtype & 34 = 34 AND tgname <> 'raftlog_truncate')"""
 _BEGIN: Final = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
 _KEEP: Final = "CLOSE raftlog_before; RELEASE raftlog_code"
@@ -145,7 +148,8 @@ def _note_refresh(transaction: Transaction, view: Refilled) -> None:
     """Have every host refresh a materialized view, after the rows captured so far."""
     session = transaction.session
     own_settings = settings.read(session.cursor, transaction.router.setting_names)
-    own_settings.pop("role", None)  # the code may have had another, and the view's query runs as its owner anyway
+    # The code may have had another role, and the view's query runs as its owner anyway.
+    del own_settings["role"], own_settings["session_authorization"]
     transaction.altered = transaction.altered or Altering(session)
     transaction.altered.note_refreshed(view.oid)
     sql = f"REFRESH MATERIALIZED VIEW {view.sql_name} WITH {'DATA' if view.is_populated else 'NO DATA'}"

@@ -15,12 +15,12 @@ def after_statement(transaction: Transaction, sql: str) -> None:
     """Call this once the statement has succeeded on this connection."""
     router = transaction.router
     session = router.last if transaction.in_autocommit and router.is_pinned else transaction.session
-    (((search_path,),),) = session.run("SHOW search_path")
+    (((search_path, role),),) = session.run("SELECT current_setting('search_path'), current_user")
     origin = router.node_of(session)
 
     def send() -> None:
         if not transaction.log.is_inline:
-            transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, origin))
+            transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, origin, role))
 
     if not session.has_temporary:
         transaction.when_committed(send)

@@ -110,23 +110,29 @@ def database_row(settings: Settings) -> Row:
 
 
 def postgresql_rows(settings: Settings) -> Iterator[Row]:
-    """The node needs one privilege and, behind a pooler, a direct connection to the same database."""
+    """The node needs its privileges and, behind a pooler, a direct connection to the same database."""
     connection = connections[settings.database]
     if connection.vendor != "postgresql":
         return
+    from raftlog.backends.postgresql.schema.roles import problems_of_this_host  # it needs psycopg
+
     try:
         problem = port_of(connection).pooler_problem()
+        with connection.wrap_database_errors:
+            role_problems = problems_of_this_host(settings.database)
         with querying(settings.database) as query:
             lacking = query(_LACKS_PRIVILEGE)
             is_counting = query("SHOW track_counts") == [("on",)]
     except (DatabaseError, SettingsError) as error:
-        problem, lacking, is_counting = str(error).strip(), [], True
+        problem, lacking, is_counting, role_problems = str(error).strip(), [], True, []
     if problem or settings.direct_connection:
         yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
     if not is_counting:
         yield "track_counts", FAILED, "It is off, so writes cannot be verified. Set it to on in postgresql.conf."
     for (role,) in lacking:
         yield "privilege", FAILED, f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
+    for role_problem in role_problems:
+        yield "privilege", FAILED, role_problem
 
 
 def port_row(settings: Settings) -> Row:

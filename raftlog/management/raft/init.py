@@ -29,7 +29,7 @@ from typing import Any, Final
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backup.adopt import adopt, count_files, earlier_log, has_begun, refuse_unlogged
+from raftlog.backup.adopt import adopt, count_files, earlier_log, has_begun, refuse_missing_privileges, refuse_unlogged
 from raftlog.backup.elsewhere import count_missing, find_member
 from raftlog.backup.empty import move_directory, now_stamp
 from raftlog.backup.local_state import find_local_state
@@ -85,6 +85,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     """Ask for confirmation and move any earlier log aside. Returns the tables that will be adopted."""
     alias = settings.database
     refuse_unlogged(alias)
+    refuse_missing_privileges(alias)
     found = inspect_database(alias)
     if not found.tables:
         raise BackupError(

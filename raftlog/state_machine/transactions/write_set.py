@@ -136,6 +136,7 @@ class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=12):
     sql: str
     search_path: str
     origin: str
+    role: str = "none"
 
 
 Upkeep = Statistics | UpkeepStatement

@@ -5,13 +5,15 @@ from __future__ import annotations
 import atexit
 import os
 import threading
-from contextlib import suppress
+from contextlib import contextmanager, suppress
+from unittest.mock import patch
 
 import psycopg
 from django.db import connections
 from psycopg.conninfo import make_conninfo
 
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
+from raftlog.backends.postgresql.schema import roles
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -70,6 +72,14 @@ def settings(number: int, tables: str = "", isolation: str = "", **options) -> d
 def connect(database: dict) -> psycopg.Connection:
     where = {"host": database["HOST"], "port": database["PORT"], "user": database["USER"]}
     return psycopg.connect(**where, dbname=database["NAME"], autocommit=True)
+
+
+@contextmanager
+def parameter_privileges_locked():
+    """The privileges on a parameter are one row for the whole server, which the processes of a test run share."""
+    with connect({**services.postgresql("public"), "NAME": "postgres"}) as raw:
+        raw.execute("SELECT pg_advisory_lock(hashtext('pg_parameter_acl'))")
+        yield
 
 
 def roll_back_prepared(raw: psycopg.Connection) -> None:
@@ -240,7 +250,15 @@ class Cluster:
         self.lock = threading.RLock()
         self.hosts = [Host(self, number, tables, **options) for number in range(count)]
         self.epoch = 0
+        self._survey = patch.object(roles, "survey", lambda log: self.describe_roles())
+        self._survey.start()
         self.elect(self.hosts[0])
+
+    def describe_roles(self) -> dict[str, roles.ServerRoles | None]:
+        """Stand in for the nodes' answers."""
+        site_role = self.hosts[0].connection.site_role()
+        with self.lock:
+            return {host.node_id: roles.read_roles(host.replica.connection, site_role) for host in self.hosts}
 
     def append(self, step, flags: int = 0) -> None:
         """Append an entry as a node does, and have all hosts apply it."""
@@ -265,5 +283,6 @@ class Cluster:
             assert contents(host.replica.connection) == contents(first.replica.connection)
 
     def close(self) -> None:
+        self._survey.stop()
         for host in self.hosts:
             host.close()

@@ -13,7 +13,7 @@ from raftlog.client.exceptions import TransactionConflict
 from raftlog.exceptions import ApplyStopped
 from raftlog.fingerprints.differences import remainders
 from raftlog.state_machine.metadata.tables import ensure_tables
-from tests.backends.postgresql import SCHEMA, Cluster, Running, connect
+from tests.backends.postgresql import SCHEMA, Cluster, Running, connect, parameter_privileges_locked
 from tests.waiting import wait_until
 
 
@@ -119,7 +119,7 @@ def test_a_role_that_may_not_switch_triggers_off_cannot_apply(host):
         limited.run(f"SET ROLE {name}")
         with connect(host.connection.settings_dict) as raw:
             raw.execute(f"GRANT ALL ON DATABASE {name} TO {name}")
-        with pytest.raises(ApplyStopped, match="GRANT SET ON PARAMETER"):
+        with parameter_privileges_locked(), pytest.raises(ApplyStopped, match="GRANT SET ON PARAMETER"):
             ApplyPort(limited.interceptor)
     finally:
         limited.close()

@@ -118,7 +118,7 @@ def test_a_database_that_is_emptied_for_a_repair_loses_the_rows_that_the_log_wil
 def ordinary_role(*grants):
     """A database in which a superuser has created PostGIS for its owner."""
     settings, role = postgresql.settings(0, "CREATE EXTENSION postgis"), f"raftlog_gis_{os.getpid()}"
-    with postgresql.connect(settings) as admin:
+    with postgresql.parameter_privileges_locked(), postgresql.connect(settings) as admin:
         admin.execute(f"CREATE ROLE {role} LOGIN; GRANT SET ON PARAMETER session_replication_role TO {role}")
         try:
             admin.execute(f"ALTER DATABASE {settings['NAME']} OWNER TO {role}; ALTER SCHEMA public OWNER TO {role}")

@@ -19,6 +19,7 @@ import msgspec
 import psycopg
 from psycopg import errors
 
+from raftlog.backends.postgresql.apply import confinement
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.versions import Versions
@@ -90,13 +91,17 @@ _decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
 
 # During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
 _AS_WHEN_IT_RAN: Final = f"SET LOCAL session_replication_role = origin; {SWITCH_OFF}"
-_ENTER: Final = f"{ENTER_CANONICAL}; SET LOCAL session_replication_role = replica; {SWITCH_OFF}"
+# Without row_security, a policy that applies to the node raises an error instead of hiding rows.
+_ENTER: Final = (
+    f"{ENTER_CANONICAL}; SET LOCAL session_replication_role = replica; SET LOCAL row_security = off; {SWITCH_OFF}"
+)
 # The session's settings between batches that are sent as one message. Setting session_replication_role for each would
 # discard all query plans. A plan that is kept must also suit its table after that has grown.
 _PIPELINED: Final = CANONICAL | {
     "role": "none",
     "session_replication_role": "replica",
     "raftlog.capture": "off",
+    "row_security": "off",
     "enable_seqscan": "off",
     "jit": "off",
 }
@@ -369,11 +374,12 @@ class _Entry:
     # Statements
 
     def _statement(self, step: Statement) -> None:
-        self.cursor.execute(_AS_WHEN_IT_RAN)
-        set_all(self.cursor, step.settings)
-        self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
-        check_constraints.run_statement(self.cursor, step.sql)
-        self.cursor.execute(_ENTER.encode())
+        with confinement.runner(self.cursor, step) as execute:
+            self.cursor.execute(_AS_WHEN_IT_RAN)
+            set_all(self.cursor, step.settings)
+            self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
+            check_constraints.run_statement(self.cursor, step.sql, execute)
+            self.cursor.execute(_ENTER.encode())
         # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
         self.applier.is_entered, self.applier.path = True, None
         self.cursor.execute("SELECT raftlog.install()")

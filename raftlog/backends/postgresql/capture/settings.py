@@ -1,7 +1,9 @@
 """Session settings that affect a statement's result: read where it first runs, and set wherever it is applied.
 
-An entry carries the settings that differ from PostgreSQL's built-in defaults, so a host's configuration and roles have
-no influence. Timeouts, planner settings and logging settings don't affect results and are left out. No catalog lists a
+An entry carries the settings that differ from PostgreSQL's built-in defaults, so a host's configuration has no
+influence. It also names the statement's role, and the one that has logged in (rule: roles).
+
+Timeouts, planner settings and logging settings don't affect results and are left out. No catalog lists a
 project's custom settings (such as `app.tenant`), so their names are found in the session's statements and their values
 are read from PostgreSQL.
 
@@ -28,8 +30,8 @@ _READ: Final = f"""
 SELECT s.name, s.setting FROM pg_settings s
 WHERE s.setting IS DISTINCT FROM s.boot_val AND {_AFFECTS_RESULTS.replace("%", "%%")}
 UNION ALL SELECT given.name, current_setting(given.name, true)
-FROM unnest(ARRAY['role'] || %s::text[]) AS given (name)
-WHERE current_setting(given.name, true) IS DISTINCT FROM 'none'"""
+FROM unnest(%s::text[]) AS given (name)
+UNION ALL VALUES ('role', current_user::text), ('session_authorization', session_user::text)"""
 _SET: Final = f"""
 WITH given AS (SELECT * FROM unnest(%s::text[], %s::text[]) AS given (name, value)),
 own AS (SELECT set_config(given.name, given.value, %s) FROM given

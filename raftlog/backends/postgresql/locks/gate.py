@@ -137,8 +137,8 @@ UNION SELECT virtualtransaction FROM pg_locks WHERE {_HERE} AND pid IS NULL AND 
 
 def objects(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's tables and functions. `project_schema` has the apply metadata."""
-    # Only a superuser or the same role may finish a prepared transaction. A session keeps the function's plans, which
-    # must still suit the metadata table after that has grown.
+    # To finish a prepared transaction, the node must be able to act as the role that has logged in. A session keeps the
+    # function's plans, which must still suit the metadata table after that has grown.
     enter = f"""CREATE OR REPLACE FUNCTION raftlog.enter(
     read_index bigint, OUT applied bigint, OUT schema_version bigint, OUT can_prepare boolean
 ) {OPTIONS} SET enable_seqscan = off AS $$
@@ -148,7 +148,7 @@ BEGIN
         IF applied >= read_index AND NOT raftlog.is_unprepared_lost() THEN
             schema_version := raftlog.schema_version();
             can_prepare := current_setting('max_prepared_transactions') <> '0'
-                AND (session_user = current_user OR (SELECT rolsuper FROM pg_roles WHERE rolname = current_user));
+                AND pg_has_role(current_user, session_user, 'USAGE');
             RETURN;
         END IF;
         PERFORM pg_sleep(0.001);
@@ -203,11 +203,26 @@ class Gate:
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self.connection = connection
         connection.prepare_threshold = None
+        self._has_other_roles = False  # whether it has had to finish a transaction of another role
         self._run("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off; SET synchronous_commit = local")
         self._run("SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off")
 
     def _run(self, sql: str, *parameters: object) -> psycopg.Cursor[Any]:
         return self.connection.execute(sql.encode(), parameters or None)
+
+    def _finish(self, command: str, gid: str) -> None:
+        """Commit or roll back a prepared transaction, which only a superuser or its own role may do."""
+        if not self._has_other_roles:
+            with suppress(errors.InsufficientPrivilege):
+                self._run(f"{command} PREPARED {quote(gid)}")
+                return
+            self._has_other_roles = True
+        self._run("SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = %s", gid)
+        try:
+            self._run(f"{command} PREPARED {quote(gid)}")
+        finally:
+            if not self.connection.closed:
+                self._run("SET ROLE NONE")
 
     def open(self, epoch: int) -> None:
         table = table_of(epoch)
@@ -245,7 +260,7 @@ class Gate:
     def roll_back(self, gid: str) -> None:
         # Its application may be rolling it back too, and a restored copy of the database never had it.
         with suppress(errors.UndefinedObject, errors.ObjectNotInPrerequisiteState, errors.FeatureNotSupported):
-            self._run(f"ROLLBACK PREPARED {quote(gid)}")
+            self._finish("ROLLBACK", gid)
 
     def commit(self, gid: str, *, changes_schema: bool) -> bool:
         """Commit a transaction, unless that has been done. Returns False if the server has lost it."""
@@ -254,7 +269,7 @@ class Gate:
         try:
             if not gid.endswith(UNPREPARED):
                 with suppress(errors.UndefinedObject, errors.FeatureNotSupported):
-                    self._run(f"COMMIT PREPARED {quote(gid)}")
+                    self._finish("COMMIT", gid)
                     return True
             self._run(f"SELECT setval('raftlog.released', hashtextextended({quote(gid)}, 0)); {awaiting_end(gid)}")
             return bool(self._run("SELECT FROM raftlog.markers WHERE gid = %s", gid).rowcount)

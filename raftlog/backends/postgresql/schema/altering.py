@@ -10,8 +10,11 @@ Runs in the connection's thread, which owns all fields.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
+
+from psycopg import errors
+from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.rows import TableRows
@@ -44,6 +47,14 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
 WHERE {WITH_ROWS}"""
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 _ADDED: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
+_SEES_ALL_ROWS: Final = """
+SELECT FROM pg_class WHERE oid = %s AND has_table_privilege(oid, 'SELECT') AND NOT row_security_active(oid)
+    AND has_schema_privilege(relnamespace, 'USAGE')"""
+_BECOME_OWNER: Final = "SELECT set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = %s"
+_HIDDEN_ROWS_REFUSAL: Final = (
+    "this transaction computes values in table {} while it changes the schema, and its role may not read all rows of "
+    "that table. Run it as the table's owner"
+)
 _RENAMES: Final = ("RENAME", "SCHEMA", "ATTRIBUTE", "DROP", "DO", "CALL", "SELECT")
 _SNAPSHOT_REFUSAL: Final = (
     "this transaction computes values in table {} while it changes the schema, and its snapshot may not show all rows "
@@ -140,14 +151,33 @@ class Altering:
                     raise NotReplicable(_SNAPSHOT_REFUSAL.format(name))
                 added = [table.positions.get(each) for (each,) in query(self._cursor, _ADDED, oid, self._computed[oid])]
                 columns = [at for at in added if at is not None] if self._computed[oid] else None
-                altered.append(KeptTable(rows, name).computed(columns))
+                with self._all_rows_visible(oid, name):
+                    altered.append(KeptTable(rows, name).computed(columns))
             elif name == old_name and oid not in self._changed:
                 altered.append(Altered(name, None, is_unchanged=True))
-            elif rows.is_small(table) and not (has_snapshot and old_name):
+            elif self._sees_all_rows(oid) and rows.is_small(table) and not (has_snapshot and old_name):
                 altered.append(KeptTable(rows, name).altered(None))
             else:
                 altered.append(Altered(name, None))
         return altered, views
+
+    def _sees_all_rows(self, oid: int) -> bool:
+        return bool(query(self._cursor, _SEES_ALL_ROWS, oid))
+
+    @contextmanager
+    def _all_rows_visible(self, oid: int, name: str) -> Iterator[None]:
+        """The other hosts would delete the rows that a policy hides. A table's owner can lift its policies briefly."""
+        if self._sees_all_rows(oid):
+            yield
+            return
+        self._session.run("SAVEPOINT raftlog_rows")
+        with suppress(errors.InsufficientPrivilege):
+            query(self._cursor, _BECOME_OWNER, oid)
+            self._session.run(f"ALTER TABLE ONLY {self._schema.sql_name(name)} NO FORCE ROW LEVEL SECURITY")
+        if self._session.status is TransactionStatus.INERROR:
+            raise NotReplicable(_HIDDEN_ROWS_REFUSAL.format(name))
+        yield
+        self._session.run("ROLLBACK TO raftlog_rows; RELEASE raftlog_rows")
 
     def _states(self) -> dict[int, _State]:
         return {oid: _State(*state) for oid, *state in query(self._cursor, _STATES)}

@@ -1,0 +1,53 @@
+"""Keeps a repeated statement from gaining the privileges of the node's role (rule: roles).
+
+SET ROLE alone does not confine a statement, because its code can run RESET ROLE. Inside a SECURITY DEFINER function,
+PostgreSQL forbids that. A statement of another login therefore runs in such a function, which its role owns and which
+exists only for that moment.
+
+This runs in the apply transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import quote
+
+from raftlog.backends.postgresql.sql.statements import describe
+from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.state_machine.transactions.write_set import Statement
+
+_FUNCTION: Final = "raftlog.run_confined"
+# It has no search_path of its own, because the statement needs that of its origin. EXECUTE rejects a text that ends
+# with SELECT INTO, and a cursor that stayed open would run the rest of its query as the node.
+_CREATE: Final = f"""
+CREATE FUNCTION {_FUNCTION}(statement text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS $$
+BEGIN
+    EXECUTE pg_catalog.concat(statement, E'\\n; CLOSE ALL');
+END $$"""
+
+
+@contextmanager
+def runner(cursor: psycopg.Cursor[Any], step: Statement) -> Iterator[Callable[[str], object]]:
+    """Yield a function that runs the step's SQL. The block begins and ends in the node's role, with triggers off."""
+    is_same_login = step.settings.get("session_authorization") in (None, cursor.connection.info.user)
+    if is_same_login or describe(step.sql).word == "REASSIGN":  # that runs no code, and would reassign the function
+        yield lambda sql: cursor.execute(sql.encode())
+        return
+    _create_for(cursor, step.settings["role"])
+    yield lambda sql: cursor.execute(f"SELECT {_FUNCTION}({quote(sql)})".encode())
+    # A temporary table could take the place of one that the node uses.
+    cursor.execute(f"DISCARD TEMP; DROP FUNCTION IF EXISTS {_FUNCTION}".encode())
+
+
+def _create_for(cursor: psycopg.Cursor[Any], role: str) -> None:
+    """Only a role that may create a function in the schema can be made its owner."""
+    ((may_create,),) = cursor.execute("SELECT has_schema_privilege(%s, 'raftlog', 'CREATE')", [role]).fetchall()
+    statements = [_CREATE, f"ALTER FUNCTION {_FUNCTION} OWNER TO {quoted(role)}"]
+    if not may_create:
+        privilege = "CREATE ON SCHEMA raftlog"
+        statements = [f"GRANT {privilege} TO {quoted(role)}", *statements, f"REVOKE {privilege} FROM {quoted(role)}"]
+    cursor.execute("; ".join(statements).encode())

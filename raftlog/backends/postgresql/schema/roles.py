@@ -1,0 +1,265 @@
+"""Checks that every member's server has the roles that a schema needs, before it is changed (rule: roles).
+
+Roles belong to a server, so the log cannot carry them. A host that lacks one could not apply a statement that names it.
+Likewise, a node that may not act as an object's owner, or bypass its forced row security, could not write its rows.
+
+These functions are stateless, and run in the caller's thread.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+import msgspec
+import psycopg
+
+from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.pooling import site_role
+from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.cluster.ask import ask, is_listening
+from raftlog.conf import load_settings
+from raftlog.exceptions import RaftlogError
+from raftlog.snapshots.postgresql import connected
+from raftlog.state_machine.tokens import Words, postgresql_tokens
+from raftlog.state_machine.transactions.table_schema import quoted
+
+REQUEST: Final = "describe_roles"
+ASK_TIMEOUT: Final = 10.0  # seconds for this host's node to ask all others
+
+
+class Need(enum.StrEnum):
+    """What each member's server must offer."""
+
+    ROLE = "role"  # the role exists
+    MEMBERSHIP = "membership"  # the node has the role's privileges, and may SET ROLE to it
+    BYPASS = "bypass"  # the node bypasses row security
+
+
+# (need, the role that it is about) -> the reason, for the error message
+Requirements = dict[tuple[str, str], str]
+
+
+class ServerRoles(msgspec.Struct, frozen=True):
+    """The roles on one member's server."""
+
+    node_role: str
+    site_role: str
+    bypasses_row_security: bool
+    is_member: dict[str, bool]  # for each role, whether the node meets Need.MEMBERSHIP
+
+
+# By member. None: its node has not answered.
+Servers = Mapping[str, ServerRoles | None]
+
+_SERVER: Final = """
+SELECT rolname::text, rolsuper OR rolbypassrls, pg_has_role(session_user, oid, 'USAGE') AND pg_has_role(
+    session_user, oid, CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END)
+FROM pg_roles"""
+
+# pg_shdepend omits the roles that initdb creates, so owners are read from pg_class and pg_proc.
+_REQUIRED: Final = """
+WITH of_extension AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
+project_schema AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|raftlog$)'),
+relation AS (
+    SELECT * FROM pg_class
+    WHERE relkind IN ('r', 'p', 'v', 'm', 'S', 'f') AND relnamespace IN (TABLE project_schema)
+        AND (tableoid, oid) NOT IN (TABLE of_extension)),
+dependency AS (
+    SELECT * FROM pg_shdepend
+    WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
+        AND refclassid = 'pg_authid'::regclass AND (classid, objid) NOT IN (TABLE of_extension)
+        AND CASE classid
+            WHEN 'pg_class'::regclass THEN objid IN (SELECT oid FROM relation)
+            WHEN 'pg_namespace'::regclass THEN objid IN (TABLE project_schema)
+            WHEN 'pg_extension'::regclass THEN false
+            ELSE coalesce((pg_identify_object(classid, objid, 0)).schema, '') !~ '^(pg_|raftlog$)' END),
+required (need, role, reason) AS (
+    SELECT 'role', pg_get_userbyid(refobjid), 'the schema refers to it' FROM dependency
+    UNION ALL SELECT 'membership', pg_get_userbyid(relowner), 'it owns ' || relname FROM relation
+    UNION ALL SELECT 'membership', pg_get_userbyid(proowner), 'it owns the function ' || proname FROM pg_proc
+        WHERE oid >= 16384 AND pronamespace IN (TABLE project_schema) AND (tableoid, oid) NOT IN (TABLE of_extension)
+    UNION ALL SELECT 'bypass', '', 'table ' || relname || ' has FORCE ROW LEVEL SECURITY' FROM relation
+        WHERE relrowsecurity AND relforcerowsecurity
+    -- The node has an owner's privileges, so it loses those that the owner gives up.
+    UNION ALL SELECT 'membership', 'pg_read_all_data', 'the owner of ' || relname || ' may not read it' FROM relation
+        WHERE relkind IN ('r', 'm', 'S') AND NOT has_table_privilege(relowner, oid, 'SELECT')
+    UNION ALL SELECT 'membership', 'pg_write_all_data', format('the owner of %s lacks %s', relname, privilege_type)
+        FROM relation, aclexplode(relacl)
+        WHERE relkind IN ('r', 'p') AND privilege_type IN ('INSERT', 'UPDATE', 'DELETE')
+            AND NOT has_table_privilege(relowner, oid, privilege_type))
+SELECT need, role::text, min(reason) FROM required GROUP BY need, role"""
+_NAMED_ROLES: Final = "SELECT rolname::text FROM pg_roles WHERE rolname = ANY(%s) AND rolname !~ '^pg_'"
+# The site's role, which every node may act as, owns the apply metadata.
+_IS_SITE_ROLE: Final = """
+SELECT FROM pg_class WHERE relname = 'raftlog_appliedindex' AND pg_get_userbyid(relowner) = %s"""
+_SOURCES: Final = "SELECT prosrc FROM pg_proc WHERE oid >= 16384 AND proname = ANY(%s)"
+
+# A statement without one of these words takes no role as an argument.
+_TAKES_ROLE: Final = frozenset({"grant", "revoke", "owned", "owner", "policy", "authorization", "mapping"})
+_SWITCHES_ROLE: Final = re.compile(
+    r"""(^|;|\b(begin|then|else|loop|execute)\b) [\s']* (re)?set \s+ ((local|session)\s+)?
+            (role|session\s+authorization)\b
+        | \bset_config \s* \( \s* '+(role|session_authorization)'""",
+    re.IGNORECASE | re.VERBOSE,
+)
+
+
+# What is required
+
+
+def required_by_schema(cursor: psycopg.Cursor[Any]) -> Requirements:
+    """Return what a host needs to hold this database."""
+    return {(need, role): reason for need, role, reason in query(cursor, _REQUIRED)}
+
+
+def required_to_act_as(cursor: psycopg.Cursor[Any], role: str) -> Requirements:
+    """Return what a node needs to repeat a statement of this role."""
+    return {} if query(cursor, _IS_SITE_ROLE, role) else {(Need.MEMBERSHIP, role): "it runs this statement"}
+
+
+def _required_by_text(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo) -> Requirements:
+    """A statement such as REVOKE needs a role, although it leaves no trace of it."""
+    words = set(re.findall(r"\w+", f"{sql} {sql.lower()}")) if info.word == "DO" else info.words
+    if _TAKES_ROLE.isdisjoint(words):
+        return {}
+    return {(Need.ROLE, role): "this statement names it" for (role,) in query(cursor, _NAMED_ROLES, list(words))}
+
+
+def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo) -> bool:
+    """Return whether a statement visibly switches roles, or has SESSION_USER in the place of a role's name."""
+    words = Words(postgresql_tokens(sql))
+    if words.has(("TO", "FROM", "BY", "FOR", "ROLE", "USER", "AUTHORIZATION"), ("SESSION_USER",)):
+        return True
+    if info.word in ("GRANT", "REVOKE"):
+        return words.has(("SESSION_USER",))
+    if words.has(("FUNCTION", "PROCEDURE")):  # its body does not run yet
+        return words.has(("SET",), ("ROLE",))
+    if info.word == "DO":
+        sources, calls = [token.text for token in words.tokens], re.findall(r"(\w+)\s*\(", sql.lower())
+    else:
+        sources, calls = [sql], list(info.calls)
+    sources += [source for (source,) in query(cursor, _SOURCES, calls)] if calls else []
+    return any(_SWITCHES_ROLE.search(source) for source in sources)
+
+
+# What the servers have
+
+
+def describe_server(alias: str) -> ServerRoles:
+    """Describe this host's server. Raises psycopg.Error."""
+    with connected(alias, connect_timeout=2) as connection:
+        return read_roles(connection, site_role(alias))
+
+
+def read_roles(connection: psycopg.Connection[Any], site: str) -> ServerRoles:
+    """`connection` is one of the node's."""
+    rows, node_role = connection.execute(_SERVER).fetchall(), connection.info.user
+    bypasses = any(name == node_role and bypasses for name, bypasses, _ in rows)
+    return ServerRoles(node_role, site, bypasses, {name: is_member for name, _, is_member in rows})
+
+
+def survey(log: TransactionLog) -> Servers:
+    """Describe the servers of all members (node/role_survey.py)."""
+    settings = load_settings()
+    try:
+        if not is_listening(settings) and not log.read_index():  # a single host needs no running node
+            return {settings.node_id: describe_server(settings.database)}
+        answer = ask(settings, REQUEST, {"everywhere": True}, timeout=ASK_TIMEOUT)
+    except (RaftlogError, OSError, psycopg.Error):
+        return {settings.node_id: None}
+    return msgspec.convert(answer, dict[str, ServerRoles | None])
+
+
+# Comparing the two
+
+
+def unmet(requirements: Requirements, servers: Servers) -> Iterator[str]:
+    """Yield a sentence, with its fix, for each requirement that some members do not meet."""
+    for (need, role), reason in sorted(requirements.items()):
+        hosts: dict[str, list[str]] = {}
+        for node_id, server in sorted(servers.items()):
+            if problem := _problem(need, role, reason, server):
+                hosts.setdefault(problem, []).append(node_id)
+        for problem, node_ids in hosts.items():
+            yield f"On {', '.join(node_ids)}, {problem}"
+
+
+def problems_of_this_host(alias: str) -> list[str]:
+    """Return what keeps this host's node from holding the database that it has. Raises psycopg.Error."""
+    server = describe_server(alias)
+    with connected(alias) as connection:
+        required = required_by_schema(connection.cursor())
+    required[Need.MEMBERSHIP, server.site_role] = "it is the site's role"
+    return list(unmet(required, {load_settings().node_id: server}))
+
+
+def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> str:
+    if server is None:
+        what = "it can bypass row security" if need == Need.BYPASS else f"its server has the role {quoted(role)}"
+        return f"the node has not confirmed that {what} ({reason}). Start that node and its server, or remove the host"
+    if need != Need.BYPASS and role not in server.is_member:
+        return f"the role {quoted(role)} does not exist, but {reason}. As a superuser, run: CREATE ROLE {quoted(role)}"
+    if need == Need.MEMBERSHIP and not server.is_member[role]:
+        fix = _fix(server, f"GRANT {quoted(role)} TO ", "")
+        return f"the node needs the privileges of {quoted(role)}, because {reason}. {fix}"
+    if need == Need.BYPASS and not server.bypasses_row_security:
+        return f"the node must bypass row security, because {reason}. {_fix(server, 'ALTER ROLE ', ' BYPASSRLS')}"
+    return ""
+
+
+def _fix(server: ServerRoles, before_role: str, after_role: str) -> str:
+    """Never advise to give the site's own role more privileges, which would defeat the project's access rules."""
+    if server.node_role != server.site_role:
+        return f"As a superuser, run: {before_role}{quoted(server.node_role)}{after_role}"
+    name = f"{server.site_role}_node"
+    statements = (
+        f"CREATE ROLE {quoted(name)} LOGIN IN ROLE {quoted(server.site_role)}",
+        f"GRANT SET ON PARAMETER session_replication_role TO {quoted(name)}",
+        f"{before_role}{quoted(name)}{after_role}",
+    )
+    return (
+        f"Give the node a role of its own: add 'user={name}' to RAFTLOG['DIRECT_CONNECTION'], and restart the node "
+        f"after a superuser has run: {'; '.join(statements)}"
+    )
+
+
+def can_replay(cursor: psycopg.Cursor[Any], log: TransactionLog, role: str, table: str) -> bool:
+    """Return whether every host can run a large statement as this role, and read the rows that it changes."""
+    if not query(cursor, "SELECT WHERE has_table_privilege(%s, 'SELECT')", table):
+        return False
+    required = {} if log.is_inline else required_to_act_as(cursor, role)
+    return not (required and any(unmet(required, survey(log))))
+
+
+class RoleCheck:
+    """Decides whether every host can repeat one schema statement. Create it before that statement runs."""
+
+    def __init__(self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]) -> None:
+        self._cursor, self._log = cursor, log
+        self._role, self._login = settings["role"], settings["session_authorization"]
+        # Every host holds the present schema, so it meets these already. A test database has no other hosts.
+        self._met = {} if log.is_inline else required_by_schema(cursor)
+
+    def refusal(self, sql: str, info: StatementInfo) -> str:
+        """Call this after the statement. Returns why it must be rolled back, or ""."""
+        if self._log.is_inline:
+            return ""
+        cursor = self._cursor
+        required = _required_by_text(cursor, sql, info) | required_by_schema(cursor)
+        new = {key: reason for key, reason in required.items() if key not in self._met}
+        new |= required_to_act_as(cursor, self._role)
+        depends_on_login = _depends_on_login(cursor, sql, info)
+        if not (new or depends_on_login):
+            return ""
+        servers = survey(self._log)
+        if depends_on_login and any(server and server.node_role != self._login for server in servers.values()):
+            return (
+                "a statement that changes the schema cannot switch roles or name SESSION_USER, because the nodes do "
+                f"not log in as {quoted(self._login)}. Run SET ROLE as a statement of its own, and name the role"
+            )
+        problems = "\n".join(unmet(new, servers))
+        return problems and f"not every host could apply this statement, so it was rolled back.\n{problems}"
