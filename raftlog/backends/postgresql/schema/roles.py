@@ -15,15 +15,15 @@ from typing import Any, Final
 
 import msgspec
 import psycopg
+from django.db import connections
 
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.pooling import site_role
+from raftlog.backends.postgresql.pooling import node_parameters, site_role
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.cluster.ask import ask, is_listening
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.snapshots.postgresql import connected
 from raftlog.state_machine.tokens import Words, postgresql_tokens
 from raftlog.state_machine.transactions.table_schema import quoted
 
@@ -149,9 +149,15 @@ def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo
 # What the servers have
 
 
+def _connect_as_node(alias: str) -> psycopg.Connection[Any]:
+    parameters = connections[alias].get_connection_params() | node_parameters()
+    parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
+    return psycopg.Connection.connect(**parameters, autocommit=True)
+
+
 def describe_server(alias: str) -> ServerRoles:
     """Describe this host's server. Raises psycopg.Error."""
-    with connected(alias, connect_timeout=2) as connection:
+    with _connect_as_node(alias) as connection:
         return read_roles(connection, site_role(alias))
 
 
@@ -190,8 +196,8 @@ def unmet(requirements: Requirements, servers: Servers) -> Iterator[str]:
 
 def problems_of_this_host(alias: str) -> list[str]:
     """Return what keeps this host's node from holding the database that it has. Raises psycopg.Error."""
-    server = describe_server(alias)
-    with connected(alias) as connection:
+    with _connect_as_node(alias) as connection:
+        server = read_roles(connection, site_role(alias))
         required = required_by_schema(connection.cursor())
     required[Need.MEMBERSHIP, server.site_role] = "it is the site's role"
     return list(unmet(required, {load_settings().node_id: server}))
