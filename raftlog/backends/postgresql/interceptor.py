@@ -253,6 +253,8 @@ class StatementInterceptor(Transaction):
         if info.word in ("RESET", "DISCARD"):
             session.keep_alive()
             session.note_state()
+        if info.word == "DISCARD":
+            self.router.discard_elsewhere(session, info.words)
 
     # Inside a transaction
 

@@ -93,6 +93,15 @@ class Router:
     def settings_changed(self, session: Session) -> None:
         self._newest, self._is_copied, session.has_settings = session, False, True
 
+    def discard_elsewhere(self, session: Session, words: frozenset[str]) -> None:
+        """`session` has run a DISCARD with these words. Drop what only the connection's other session keeps."""
+        if session is not self.local:
+            if "all" in words:
+                self.local.run("UNLISTEN *")
+        elif self._remote is not None and words & {"all", "sequences"}:
+            with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):  # a lost session keeps nothing
+                self._remote.run("DISCARD SEQUENCES")
+
     def use(self, session: Session) -> Session:
         """Prepare a session for the next statement, outside a transaction."""
         if session is not self._newest and not self._is_copied:

@@ -46,6 +46,10 @@ SCRIPTS = {
         *(f"{ADD}; SAVEPOINT s", f"{ADD}; COMMIT AND CHAIN", f"{ADD}; COMMIT; SELECT FROM FROM"),
         *("BEGIN", f"BEGIN; {ADD}; COMMIT", "ROLLBACK", "BEGIN; SELECT 1 / 0", f"ROLLBACK; {ADD}"),
     ],
+    "discarded state": [
+        *(ADD, "DISCARD SEQUENCES", "SELECT lastval()", ADD, "DISCARD ALL", "SELECT lastval()"),
+        *("LISTEN news", "PREPARE pinning AS SELECT", "DISCARD ALL", "SELECT pg_listening_channels()"),
+    ],
     "queries that create tables": [
         "EXPLAIN ANALYZE CREATE TABLE a AS SELECT 1",
         "EXPLAIN (ANALYZE, COSTS off) SELECT 2 INTO b",
