@@ -108,7 +108,7 @@ def run_file(name, statements, role, ports):
     result, began = Result(name, role), time.monotonic()
     signal.signal(signal.SIGALRM, time_out)
     with ExitStack() as stack:
-        sides, last = Sides(stack, ports, role), Statement(0, "")
+        sides, last = Sides(stack, ports, role, name), Statement(0, "")
 
         def compare_relations():
             if differences := sides.compare_relations():

@@ -20,6 +20,8 @@ RECONNECT = "\\c"
 COPY_IN = re.compile(r"COPY\b.*\bFROM\s+STD(IN|OUT)\b", FLAGS)
 COPY_DATA = re.compile(r"[^\n]*\n((?:(?!--|copy\b)[^\n]*\n)*?)\\\.\n", re.IGNORECASE)
 NEEDS_FILES = re.compile(r"\bLANGUAGE\s+C\b|^COPY\b.*\b(FROM|TO)\s+'", FLAGS)
+# psycopg cannot run a COPY beside other statements. Its data then follows as if it were one.
+MIXES_COPY = re.compile(r"^COPY\b.*;|;\s*COPY\b|^\d+$", FLAGS)
 SHARED_OBJECT = re.compile(r"(?:CREATE (?:TABLE|TYPE|OPERATOR CLASS)|INSERT INTO) (\w+)", FLAGS)
 
 
@@ -37,9 +39,10 @@ def split(text):
         position, word = token.end(), token[0].upper()
         is_command = word.startswith("\\") and word != "\\;"
         if start is not None and (is_command or (word == ";" and depth <= 0)):
+            raw = text[start:position]
             sql = text[start : token.start()].replace("\\;", ";").strip()
             data = COPY_IN.match(sql) and COPY_DATA.match(text, position)
-            if not has_variable and not NEEDS_FILES.search(sql):
+            if not has_variable and not NEEDS_FILES.search(sql) and not (MIXES_COPY.search(sql) and "\\" in raw):
                 yield Statement(text.count("\n", 0, start) + 1, sql, data[1] if data else "")
             position, start, depth = data.end() if data else position, None, 0
             has_variable = in_body = False

@@ -20,10 +20,16 @@ HOSTS = ("a", "b", "c")
 STOCK = ("stock", "control")  # whatever differs between these two, such as a time or an OID, is not compared
 DATABASE = "regression"  # some files name it
 OWNER = "shop"
+NODE = "shop_node"
+# For these files the node gets a role of its own, as the guide prescribes for a project that uses such features.
+NEED_NODE_ROLE = ("privileges", "rowsecurity")
+CREATE_NODE_ROLE = f"""
+CREATE ROLE {NODE} LOGIN BYPASSRLS IN ROLE {OWNER}, pg_read_all_data, pg_write_all_data;
+GRANT SET ON PARAMETER session_replication_role TO {NODE}"""
 TIMEOUT = 30  # seconds for a proposal, and for the followers to catch up
 OPTIONS = {"ELECTION_TIMEOUT": 3.0, "PROPOSAL_TIMEOUT": TIMEOUT, "SEGMENT_BYTES": 4 << 20}
 ALARMING = re.compile(r"(cannot apply entry|the database of . has diverged|replaced the database|CRITICAL).*")
-OTHER_ROLES = "SELECT rolname FROM pg_roles WHERE rolname !~ '^pg_' AND rolname NOT IN ('postgres', %s)"
+OTHER_ROLES = "SELECT rolname FROM pg_roles WHERE rolname !~ '^pg_' AND rolname <> ALL (%s)"
 # The kind, owner, privileges and rows of each relation of the project.
 RELATIONS = """
 SELECT n.nspname || '.' || c.relname, concat_ws(' ', c.relkind, c.relowner::regrole,
@@ -64,7 +70,7 @@ def reset_server(port, role):
             with connect(port, database) as connection:
                 connection.execute(SQL("ROLLBACK PREPARED {}").format(gid))
         admin.execute(f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)")
-        for (name,) in admin.execute(OTHER_ROLES, ["postgres"]).fetchall():
+        for (name,) in admin.execute(OTHER_ROLES, [["postgres"]]).fetchall():
             admin.execute(SQL("DROP OWNED BY {0}; DROP ROLE {0}").format(Identifier(name)))
         user = "postgres"
         if role == "owner":
@@ -77,7 +83,7 @@ def reset_server(port, role):
 class Sides:
     """Sets Django up, with a follower as its default database. A process can therefore have only one."""
 
-    def __init__(self, stack, ports, role):
+    def __init__(self, stack, ports, role, file):
         self.ports, self.role = ports, role
         self._reported, self._compared_at = set(), 0
         databases = {name: reset_server(port, role) for name, port in ports.items()}
@@ -86,9 +92,14 @@ class Sides:
         self.direct = {name: stack.enter_context(connect(port, DATABASE)) for name, port in ports.items()}
         for direct in self.direct.values():
             direct.execute(f"SET lock_timeout = '{TIMEOUT}s'")
+        options = OPTIONS
+        if role == "owner" and file in NEED_NODE_ROLE:
+            options = OPTIONS | {"DIRECT_CONNECTION": f"user={NODE}"}
+            for name in HOSTS:
+                self.direct[name].execute(CREATE_NODE_ROLE)
 
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        self.cluster = ProcessCluster(3, directory, settings_module="tests.isolation.settings", options=OPTIONS)
+        self.cluster = ProcessCluster(3, directory, settings_module="tests.isolation.settings", options=options)
         stack.callback(self.cluster.kill_all)
         for node in self.cluster:
             node.environment["TEST_POSTGRESQL"] = json.dumps(databases[node.node_id])
@@ -108,7 +119,7 @@ class Sides:
             with suppress(psycopg.Error):
                 direct.execute(sql)
                 if self.role == "owner" and sql.upper().startswith("CREATE"):  # so that it can SET ROLE
-                    for (name,) in direct.execute(f"{OTHER_ROLES} AND NOT rolsuper", [OWNER]).fetchall():
+                    for (name,) in direct.execute(f"{OTHER_ROLES} AND NOT rolsuper", [[OWNER, NODE]]).fetchall():
                         direct.execute(SQL("GRANT {} TO {}").format(Identifier(name), Identifier(OWNER)))
 
     def check_nodes(self):
