@@ -1,13 +1,13 @@
 """The body of a transaction's entry: its row changes, and the state that it is based on.
 
-A write set is encoded as msgpack arrays without field names. Its `steps` preserve the order of capture, so that, for
-example, two unique values that were swapped through NULL can be swapped again. Consecutive changes of the same kind to
-the same table share a step, so a bulk insert costs little more than its values.
+A write set is encoded as msgpack arrays without field names. On SQLite its `steps` preserve the order of capture, so
+that, for example, two unique values that were swapped through NULL can be swapped again. On PostgreSQL they hold the
+net changes. Changes of the same kind to one table share a step, so a bulk insert costs little more than its values.
 
 A row's hash is the 16-byte BLAKE2b of its image as a msgpack array, with integers in their shortest form and 64-bit
 floats. Test vectors are in tests/state_machine/transactions/test_write_set.py.
 
-Rules: bounded messages, certification, order of changes.
+Rules: bounded messages, certification, order of changes, net changes.
 """
 
 from __future__ import annotations

@@ -7,10 +7,13 @@ import random
 from contextlib import closing, suppress
 
 import pytest
-from django.db import transaction
+from django.db import models, transaction
+from django.test.utils import isolate_apps
 
 from raftlog.backends import large_statements
 from raftlog.backends.postgresql.reading import TableReader
+from raftlog.backends.postgresql.schema.table_schema import Schema
+from raftlog.client.changes import names_in_feed
 from raftlog.fingerprints.differences import COMPUTED
 from raftlog.state_machine import check_constraints
 from raftlog.state_machine.port import Mode, RetryBatch
@@ -215,6 +218,15 @@ def test_any_name_can_be_written_and_scanned():
                 (computed,) = snapshot.images(name + COMPUTED, snapshot.key_of(name, first), None, 9)
                 found.append(computed)
         assert sorted(found) == [("3", str(number), None, str(number % 2)) for number in range(len(tables))]
+
+
+@isolate_apps("raftlog")
+def test_the_feed_of_a_model_follows_a_table_whose_name_has_a_dot():
+    class Sheet(models.Model):  # noqa: DJ008
+        class Meta:
+            app_label, db_table = "raftlog", "sheet.2024"
+
+    assert Schema(None, "public").name("public", "sheet.2024") in names_in_feed(Sheet)
 
 
 def test_raftlogs_tables_are_found_after_an_entry_under_another_search_path():
