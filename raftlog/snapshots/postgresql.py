@@ -297,7 +297,8 @@ def _restore(
         for kind, name in connection.execute(_OBJECTS).fetchall():
             connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
     # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
-    with load(connection, path, header.database_bytes, on_progress, port_of(connections[alias]).site_role()):
+    site_role = port_of(connections[alias]).site_role(connection)
+    with load(connection, path, header.database_bytes, on_progress, site_role):
         connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):

@@ -158,8 +158,8 @@ class BackendPort:
         """Return the parameters that replace those of DATABASES on the node's own connections."""
         return {}
 
-    def site_role(self) -> str:
-        """PostgreSQL: return the role under which the project's statements run."""
+    def site_role(self, raw: Any) -> str:
+        """PostgreSQL: return the role under which the project's statements run. `raw` is a connection of the node."""
         raise NotImplementedError
 
     def pooler_problem(self) -> str:

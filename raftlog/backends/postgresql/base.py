@@ -195,13 +195,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _assign_own_objects(self) -> None:
         if self._has_node_role:
             with self.wrap_database_errors, self.local_transaction.internal():
-                assign_own_objects(self.local_transaction.local.cursor, self.site_role())
+                assign_own_objects(self.local_transaction.local.cursor, self.site_role(self.connection))
 
     def node_parameters(self) -> dict[str, Any]:
         return node_parameters()
 
-    def site_role(self) -> str:
-        return site_role(self.alias)
+    def site_role(self, raw: psycopg.Connection[Any]) -> str:
+        return site_role(self.alias, raw.info.user)
 
     def pooler_problem(self) -> str:
         found = []

@@ -57,12 +57,15 @@ def direct_parameters() -> dict[str, Any]:
     return {name: value for name, value in parameters.items() if name not in _CREDENTIALS}
 
 
-def site_role(alias: str) -> str:
-    """Return the role under which the project's statements run, unless they choose another."""
+def site_role(alias: str, node_role: str) -> str:
+    """Return the role under which the project's statements run, given the one as which the node has logged in."""
     database = connections[alias].settings_dict
     options = database["OPTIONS"]
-    user = database["USER"] or options.get("user") or os.environ.get("PGUSER") or getpass.getuser()
-    return str(options.get("assume_role") or user)
+    if options.get("assume_role"):
+        return str(options["assume_role"])
+    if "user" not in node_parameters():
+        return node_role
+    return str(database["USER"] or options.get("user") or os.environ.get("PGUSER") or getpass.getuser())
 
 
 def published_address(alias: str) -> str:

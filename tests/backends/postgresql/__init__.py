@@ -256,7 +256,7 @@ class Cluster:
 
     def describe_roles(self) -> dict[str, roles.ServerRoles | None]:
         """Stand in for the nodes' answers."""
-        site_role = self.hosts[0].connection.site_role()
+        site_role = self.hosts[0].connection.settings_dict["USER"]
         with self.lock:
             return {host.node_id: roles.read_roles(host.replica.connection, site_role) for host in self.hosts}
 

@@ -296,6 +296,8 @@ REFUSED = [
     ("UPDATE raftlog_appliedindex SET applied_index = 7", "belongs to raftlog"),
     ("CREATE DATABASE other", "the server"),
     ("CREATE ROLE somebody", "the server"),
+    ("GRANT pg_monitor TO somebody", "the server"),
+    ("REVOKE CONNECT ON DATABASE other FROM PUBLIC", "the server"),
     ("SELECT lo_create(0)", "large objects"),
     ("DO $$ BEGIN PERFORM lo_create(0); END $$", "large object"),
     ("DO $$ BEGIN CREATE ROLE somebody; END $$", "a role"),

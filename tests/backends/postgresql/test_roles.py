@@ -145,6 +145,10 @@ def test_a_statement_with_a_role_that_one_host_lacks_is_refused(cluster, monkeyp
     ):
         with pytest.raises(NotReplicable, match=f'On pghost1, .*CREATE ROLE "{reader}"'):
             host.run(sql)
+    cluster.admins[0].execute(f"GRANT SELECT ON note TO {reader}")  # by hand, on the primary alone
+    with pytest.raises(NotReplicable, match="On pghost1"):
+        host.run(f"GRANT INSERT ON note TO {reader}")
+    cluster.admins[0].execute(f"REVOKE SELECT ON note FROM {reader}")
 
 
 def test_a_host_that_has_not_answered_holds_back_only_new_roles(cluster, monkeypatch):

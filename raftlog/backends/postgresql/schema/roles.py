@@ -158,7 +158,7 @@ def _connect_as_node(alias: str) -> psycopg.Connection[Any]:
 def describe_server(alias: str) -> ServerRoles:
     """Describe this host's server. Raises psycopg.Error."""
     with _connect_as_node(alias) as connection:
-        return read_roles(connection, site_role(alias))
+        return read_roles(connection, site_role(alias, connection.info.user))
 
 
 def read_roles(connection: psycopg.Connection[Any], site: str) -> ServerRoles:
@@ -197,7 +197,7 @@ def unmet(requirements: Requirements, servers: Servers) -> Iterator[str]:
 def problems_of_this_host(alias: str) -> list[str]:
     """Return what keeps this host's node from holding the database that it has. Raises psycopg.Error."""
     with _connect_as_node(alias) as connection:
-        server = read_roles(connection, site_role(alias))
+        server = read_roles(connection, site_role(alias, connection.info.user))
         required = required_by_schema(connection.cursor())
     required[Need.MEMBERSHIP, server.site_role] = "it is the site's role"
     return list(unmet(required, {load_settings().node_id: server}))
@@ -255,11 +255,11 @@ class RoleCheck:
         if self._log.is_inline:
             return ""
         cursor = self._cursor
-        required = _required_by_text(cursor, sql, info) | required_by_schema(cursor)
-        new = {key: reason for key, reason in required.items() if key not in self._met}
+        named = _required_by_text(cursor, sql, info)
+        new = {key: reason for key, reason in (required_by_schema(cursor) | named).items() if key not in self._met}
         new |= required_to_act_as(cursor, self._role)
         depends_on_login = _depends_on_login(cursor, sql, info)
-        if not (new or depends_on_login):
+        if not (new or named or depends_on_login):
             return ""
         servers = survey(self._log)
         if depends_on_login and any(server and server.node_role != self._login for server in servers.values()):
@@ -267,5 +267,8 @@ class RoleCheck:
                 "a statement that changes the schema cannot switch roles or name SESSION_USER, because the nodes do "
                 f"not log in as {quoted(self._login)}. Run SET ROLE as a statement of its own, and name the role"
             )
-        problems = "\n".join(unmet(new, servers))
+        # An administrator may have granted something to a role on this server alone, so a named one is always checked.
+        known = {key: reason for key, reason in named.items() if key not in new}
+        answered = {node_id: server for node_id, server in servers.items() if server is not None}
+        problems = "\n".join([*unmet(new, servers), *unmet(known, answered)])
         return problems and f"not every host could apply this statement, so it was rolled back.\n{problems}"

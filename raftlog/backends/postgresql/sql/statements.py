@@ -229,6 +229,7 @@ def _refusal(word: str, words: Words) -> str:
     is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
     reasons = (
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
+        (word in ("GRANT", "REVOKE") and _grants_on_server(words), _OTHER_CONNECTION),
         (word in ("CREATE", "ALTER") and words[1] == "SUBSCRIPTION", _SUBSCRIPTION),
         (is_prepared, TWO_PHASE_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
@@ -236,6 +237,13 @@ def _refusal(word: str, words: Words) -> str:
         (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),
     )
     return next((reason for is_met, reason in reasons if is_met), "")
+
+
+def _grants_on_server(words: Words) -> bool:
+    """Whether a GRANT or REVOKE is about membership in a role, or another object that no snapshot contains."""
+    on = words.find(("ON",))
+    is_table_name = words[on + 2] in ("TO", "FROM", ",", ".")
+    return on < 0 or (words[on + 1] in ("DATABASE", "TABLESPACE", "PARAMETER") and not is_table_name)
 
 
 def _writes_to_own(word: str, words: Words) -> bool:
