@@ -15,6 +15,7 @@ EXPECTED = (
         "The catalogs also show raftlog's own", r"\b(pg_trigger|information_schema\.triggers)\b", "'count'|'rows'"
     ),
     Difference("`pg_locks` also shows", r"locks", r"\('gate_\d+', 'AccessShareLock'\)"),
+    Difference("`TRUNCATE` also needs the `SELECT` privilege", "^TRUNCATE", "permission denied.*capture_truncate"),
     # The statements that follow such a rule find a table instead of a view.
     Difference("cannot turn a table into a view", '"_RETURN"', "to a view because it has triggers"),
     Difference("cannot turn a table into a view", r"\brules_fooview\b"),

@@ -91,7 +91,8 @@ class Sides:
             database["ENGINE"] = "raftlog.backends.postgresql" if name in HOSTS else "django.db.backends.postgresql"
         self.direct = {name: stack.enter_context(connect(port, DATABASE)) for name, port in ports.items()}
         for direct in self.direct.values():
-            direct.execute(f"SET lock_timeout = '{TIMEOUT}s'")
+            # Planning a query runs the functions in a table's indexes, and one of those asserts who calls it.
+            direct.execute(f"SET lock_timeout = '{TIMEOUT}s'; SET plpgsql.check_asserts = off")
         options = OPTIONS
         if role == "owner" and file in NEED_NODE_ROLE:
             options = OPTIONS | {"DIRECT_CONNECTION": f"user={NODE}"}
