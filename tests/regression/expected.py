@@ -14,6 +14,7 @@ EXPECTED = (
     Difference(
         "The catalogs also show raftlog's own", r"\b(pg_trigger|information_schema\.triggers)\b", "'count'|'rows'"
     ),
+    Difference("The catalogs also show raftlog's own", r"^CREATE TABLE .* FROM pg_class\b", "'count'|pg_"),
     Difference("`pg_locks` also shows", r"locks", r"\('gate_\d+', 'AccessShareLock'\)"),
     Difference("`TRUNCATE` also needs the `SELECT` privilege", "^TRUNCATE", "permission denied.*capture_truncate"),
     # The statements that follow such a rule find a table instead of a view.
