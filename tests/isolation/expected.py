@@ -5,6 +5,7 @@ EXPECTED: dict[str, tuple[str, str]] = {
         ("inherit-temp", "temp-schema-cleanup"), ("refused", "a schema change that also uses temporary objects")
     ),
     **dict.fromkeys(("prepared-transactions", "prepared-transactions-cic"), ("refused", "PREPARE TRANSACTION")),
+    "intra-grant-inplace-db": ("refused", "GRANT ON DATABASE"),
     "insert-conflict-specconflict": ("refused", "its index calls a function that needs a setting of the session"),
     **dict.fromkeys(
         ("detach-partition-concurrently-2", "detach-partition-concurrently-3", "detach-partition-concurrently-4"),
@@ -12,7 +13,7 @@ EXPECTED: dict[str, tuple[str, str]] = {
     ),
     **dict.fromkeys(
         (
-            *("alter-table-4", "cluster-conflict", "intra-grant-inplace-db"),
+            *("alter-table-4", "cluster-conflict"),
             *("reindex-concurrently", "reindex-concurrently-toast", "reindex-schema"),
             *("vacuum-concurrent-drop", "vacuum-conflict"),
         ),
@@ -22,5 +23,4 @@ EXPECTED: dict[str, tuple[str, str]] = {
     "partition-drop-index-locking": ("differs", "pg_stat_activity shows raftlog's own last statement"),
     "plpgsql-toast": ("differs", "a code block cannot COMMIT"),
     "stats": ("differs", "each server has its own statistics"),
-    "truncate-conflict": ("differs", "TRUNCATE also needs the SELECT privilege"),
 }
