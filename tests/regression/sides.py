@@ -6,7 +6,7 @@ import re
 import subprocess
 import tempfile
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import django
@@ -89,7 +89,7 @@ class Sides:
         databases = {name: reset_server(port, role) for name, port in ports.items()}
         for name, database in databases.items():
             database["ENGINE"] = "raftlog.backends.postgresql" if name in HOSTS else "django.db.backends.postgresql"
-        self.direct = {name: stack.enter_context(connect(port, DATABASE)) for name, port in ports.items()}
+        self.direct = {name: stack.enter_context(closing(connect(port, DATABASE))) for name, port in ports.items()}
         for direct in self.direct.values():
             # Planning a query runs the functions in a table's indexes, and one of those asserts who calls it.
             direct.execute(f"SET lock_timeout = '{TIMEOUT}s'; SET plpgsql.check_asserts = off")
@@ -114,11 +114,11 @@ class Sides:
         django.setup()
 
     def change_roles(self, sql):
-        """Run a statement about roles on each server, as an administrator would."""
+        """Run a statement about roles on each server, as an administrator would, unless it fails on the first."""
         self.catch_up()
-        for direct in self.direct.values():
-            with suppress(psycopg.Error):
-                direct.execute(sql)
+        with suppress(psycopg.Error):
+            for direct in (self.direct[name] for name in STOCK + HOSTS):
+                direct.execute(f"SET LOCAL lock_timeout = '1s'; {sql}")  # the file's own transaction may block it
                 if self.role == "owner" and sql.upper().startswith("CREATE"):  # so that it can SET ROLE
                     for (name,) in direct.execute(f"{OTHER_ROLES} AND NOT rolsuper", [[OWNER, NODE]]).fetchall():
                         direct.execute(SQL("GRANT {} TO {}").format(Identifier(name), Identifier(OWNER)))

@@ -34,6 +34,8 @@ SELECT current_setting('transaction_isolation') !~ '^read '
     OR EXISTS (SELECT FROM pg_class WHERE relkind = 'r' AND relacl IS NOT NULL AND oid >= 16384
                    AND has_table_privilege(oid, 'TRUNCATE')
                    AND NOT (has_table_privilege(oid, 'SELECT') AND has_table_privilege(relowner, oid, 'DELETE')))
+    OR EXISTS (SELECT FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid  -- it needs no privilege on a child
+               WHERE relkind = 'r' AND NOT has_table_privilege(c.oid, 'SELECT'))
     OR EXISTS (SELECT FROM pg_trigger WHERE tgtype & 34 = 34 AND tgname <> 'raftlog_truncate')"""
 _BEGIN: Final = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
 _KEEP: Final = "CLOSE raftlog_before; RELEASE raftlog_code"

@@ -186,6 +186,14 @@ def test_what_the_node_could_not_repeat_is_refused_with_the_grant_that_it_needs(
     assert on_follower(cluster, "TABLE note") == []
 
 
+def test_truncate_needs_no_privilege_on_a_child_table(cluster):
+    host, clerk = cluster.hosts[1], cluster.roles.clerk
+    host.run(f"CREATE TABLE child () INHERITS (note); INSERT INTO child TABLE note; GRANT ALL ON note TO {clerk}")
+    host.run(f"SET ROLE {clerk}")
+    host.run("TRUNCATE note")
+    assert on_follower(cluster, "TABLE note") == []
+
+
 # What the nodes run for an application
 
 
