@@ -40,6 +40,20 @@ def set_option(host, name, value):
     host.environment["RAFTLOG_OPTIONS"] = json.dumps(host.options | {name: value})
 
 
+def assert_problems_of_the_role_are_reported(host):
+    with host.server.connect() as admin:
+        admin.execute("ALTER ROLE clerk NOSUPERUSER")
+    results = {row["what"]: row for row in json.loads(run(host, "check", "--json").stdout)["checks"]}
+    assert results["privilege"]["result"] == "failed"
+    with host.server.connect() as admin:
+        admin.execute(results["privilege"]["detail"].partition("run: ")[2])
+        assert '"privilege"' not in run(host, "check", "--json").stdout
+        admin.execute("ALTER ROLE clerk SUPERUSER")
+        admin.execute("ALTER ROLE clerk SET track_counts = off")
+        assert "Set it to on in postgresql.conf" in run(host, "check", "--json").stdout
+        admin.execute("ALTER ROLE clerk RESET track_counts")
+
+
 def test_the_printed_lines_make_a_server_usable(tmp_path):
     with PostgresqlCluster(2, tmp_path) as cluster:
         a, b = cluster
@@ -78,17 +92,7 @@ def test_the_printed_lines_make_a_server_usable(tmp_path):
             admin.execute("SELECT pg_reload_conf()")
         assert check(a) == ([("a", "ok", "reached from b"), ("b", "ok", "reached from a")], {})
 
-        with b.server.connect() as admin:
-            admin.execute("ALTER ROLE clerk NOSUPERUSER")
-        results = {row["what"]: row for row in json.loads(run(b, "check", "--json").stdout)["checks"]}
-        assert results["privilege"]["result"] == "failed"
-        with b.server.connect() as admin:
-            admin.execute(results["privilege"]["detail"].partition("run: ")[2])
-            assert '"privilege"' not in run(b, "check", "--json").stdout
-            admin.execute("ALTER ROLE clerk SUPERUSER")
-            admin.execute("ALTER ROLE clerk SET track_counts = off")
-            assert "Set it to on in postgresql.conf" in run(b, "check", "--json").stdout
-            admin.execute("ALTER ROLE clerk RESET track_counts")
+        assert_problems_of_the_role_are_reported(b)
 
         set_option(a, "PUBLISHED_CONNECTION", f"host=127.0.0.1 port={b.server.port}")
         assert "leads to another database" in check(a)[0][0][2]
