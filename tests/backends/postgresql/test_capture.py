@@ -76,7 +76,8 @@ def test_a_copy_that_exceeds_the_socket_buffers_is_captured_while_it_is_sent(hos
     ],
 )
 def test_rows_are_captured_whatever_has_happened_to_the_triggers_and_settings(host, sql):
-    host.run(sql)
+    with transaction.atomic(host.alias):
+        host.run(sql)
     assert host.run(WORDS) == [("a", 1)]
 
 
