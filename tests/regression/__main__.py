@@ -6,7 +6,7 @@ is ignored. The tables of all hosts are compared before any is dropped or trunca
 
 Statements about roles go straight to each server, and are not counted. Nor are those that need psql's variables, C
 functions or files, which are left out. The owner is a member of the roles that a file creates, and uses SET ROLE in
-place of SET SESSION AUTHORIZATION. For the files on privileges and row security, its node has a role of its own.
+place of SET SESSION AUTHORIZATION. For the files that need it, its node has a role of its own.
 
 The run fails if hosts differ or a node stops or needs a snapshot (a "break"), if a difference is not of a kind that
 expected.py lists, or if less than 99 % of all files' statements agree.

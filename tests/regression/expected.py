@@ -17,6 +17,7 @@ EXPECTED = (
     Difference("The catalogs also show raftlog's own", r"^CREATE TABLE .* FROM pg_class\b", "'count'|pg_"),
     Difference("`pg_locks` also shows", r"locks", r"\('gate_\d+', 'AccessShareLock'\)"),
     Difference("Runs without `CONCURRENTLY`", r"DETACH PARTITION \w+ CONCURRENTLY"),
+    Difference("`EXPLAIN ANALYZE` counts", r"^SELECT explain_\w+\(", "Buffers: "),
     # The statements that follow such a rule find a table instead of a view.
     Difference("cannot turn a table into a view", '"_RETURN"', "to a view because it has triggers"),
     Difference("cannot turn a table into a view", r"\brules_fooview\b"),

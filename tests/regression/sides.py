@@ -22,7 +22,7 @@ DATABASE = "regression"  # some files name it
 OWNER = "shop"
 NODE = "shop_node"
 # For these files the node gets a role of its own, as the guide prescribes for a project that uses such features.
-NEED_NODE_ROLE = ("privileges", "rowsecurity")
+NEED_NODE_ROLE = ("privileges", "rowsecurity", "sequence", "merge", "copy2")
 CREATE_NODE_ROLE = f"""
 CREATE ROLE {NODE} LOGIN BYPASSRLS IN ROLE {OWNER}, pg_read_all_data, pg_write_all_data;
 GRANT SET ON PARAMETER session_replication_role TO {NODE}"""

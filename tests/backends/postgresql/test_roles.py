@@ -194,6 +194,18 @@ def test_truncate_needs_no_privilege_on_a_child_table(cluster):
     assert on_follower(cluster, "TABLE note") == []
 
 
+def test_the_site_may_create_a_range_type(cluster):
+    cluster.hosts[1].run("CREATE TYPE span AS RANGE (subtype = float8)")
+
+
+def test_a_setting_that_the_role_may_not_change_is_not_copied_between_its_sessions(cluster):
+    host = cluster.hosts[1]
+    with pytest.raises(DatabaseError, match="permission denied"):
+        host.run("DO $$ BEGIN SET plpgsql.variable_conflict = error; END $$")
+    host.run("SET app.tenant = 'one'")
+    assert host.run("DELETE FROM note WHERE tenant = current_setting('app.tenant')") == 1
+
+
 # What the nodes run for an application
 
 

@@ -48,7 +48,8 @@ SELECT name, current_setting(CASE name WHEN 'jit' THEN 'raftlog.jit' ELSE name E
     SELECT 0, name FROM pg_settings WHERE (source = 'session' OR name IN ('TimeZone', 'client_encoding')
             OR (name, setting) = ('default_transaction_read_only', 'on'))
         AND context IN ('user', 'superuser') AND name !~ '^transaction_(isolation|read_only|deferrable)'
-    UNION SELECT 0, unnest(%s::text[])
+    UNION SELECT 0, given FROM unnest(%s::text[]) AS given  -- custom ones; only a superuser may set some of the others
+        WHERE lower(given) NOT IN (SELECT name FROM pg_settings)
     UNION SELECT 1, 'session_authorization' WHERE session_user <> (SELECT usename FROM pg_stat_get_activity(
         pg_backend_pid()) a JOIN pg_user ON pg_user.usesysid = a.usesysid)
     UNION SELECT 2, 'role' ORDER BY 1) AS made (step, name) WHERE current_setting(name, true) IS NOT NULL"""

@@ -82,6 +82,8 @@ required (need, role, reason) AS (
     UNION ALL SELECT 'membership', pg_get_userbyid(relowner), 'it owns ' || relname FROM relation
     UNION ALL SELECT 'membership', pg_get_userbyid(proowner), 'it owns the function ' || proname FROM pg_proc
         WHERE oid >= 16384 AND pronamespace IN (TABLE project_schema) AND (tableoid, oid) NOT IN (TABLE of_extension)
+            AND NOT EXISTS (  -- a superuser owns the constructors of a range type, whoever has created it
+                SELECT FROM pg_depend WHERE (classid, objid, deptype) = (pg_proc.tableoid, pg_proc.oid, 'i'))
     UNION ALL SELECT 'bypass', '', 'table ' || relname || ' has FORCE ROW LEVEL SECURITY' FROM relation
         WHERE relrowsecurity AND relforcerowsecurity
     -- The node has an owner's privileges, so it loses those that the owner gives up.
