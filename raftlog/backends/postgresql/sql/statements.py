@@ -179,7 +179,7 @@ def _kind(word: str, words: Words) -> StatementKind:
     if word == "COPY":
         direction = next((words[position] for position in words.at_top() if words[position] in ("FROM", "TO")), "")
         return StatementKind.WRITE if direction == "FROM" else StatementKind.READ
-    if word == "EXPLAIN":  # with ANALYZE it runs its statement, and may create a table even if it is read-only
+    if word == "EXPLAIN":  # with ANALYZE it runs its statement
         explained = _explained(words)
         is_query = _kind(explained[explained.main_keyword()], explained) is StatementKind.READ
         return StatementKind.READ if is_query else StatementKind.CODE
