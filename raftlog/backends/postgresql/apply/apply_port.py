@@ -160,7 +160,8 @@ class ApplyPort(TransactionPort):
         return found
 
     def was_changed_elsewhere(self) -> bool:
-        """The capture triggers reject other programs' writes, but the database may have been replaced while closed."""
+        """The capture triggers reject other programs' writes, but the database may have been replaced."""
+        self._transaction.execute_internally("SELECT 'raftlog.markers'::regclass")  # fails if it has been dropped
         is_first, self._is_checked = not self._is_checked, True
         return is_first
 
