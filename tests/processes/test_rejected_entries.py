@@ -36,7 +36,10 @@ TABLES = {
             END IF;
             RETURN true;
         END $$""",
-        "CREATE TABLE gated (name text PRIMARY KEY CHECK (gate()))",
+        # A follower overrides a CHECK that the primary has passed, but it must compute its indexes.
+        "CREATE FUNCTION gate(text) RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN gate(); END'",
+        "CREATE TABLE gated (name text PRIMARY KEY)",
+        "CREATE INDEX ON gated (gate(name))",
         "CREATE TABLE ungated (id serial PRIMARY KEY, name text)",
     ],
 }

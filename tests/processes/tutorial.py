@@ -145,9 +145,8 @@ class Tutorial:
 
         wait_until(printed, f"it prints\n{text}")
 
-    def _kill(self, node_id: str, text: str) -> None:
-        self.nodes[node_id].send_signal(signal.SIGQUIT if text.strip() == "Ctrl-\\" else signal.SIGKILL)
-        self.nodes[node_id].wait(20)
+    def _kill(self, node_id: str, _: str) -> None:
+        self.kill(node_id)  # also for a page that sends SIGQUIT, which a shell's background jobs ignore
 
     def _start(self, node_id: str, _: str) -> None:
         self.start(node_id)
