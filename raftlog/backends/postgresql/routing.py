@@ -37,6 +37,7 @@ _NOT_READY: Final = (
     errors.UndefinedFunction,
     errors.InvalidSchemaName,
 )
+_CLOSED: Final = "the connection was closed while it waited for the primary; nothing was changed. Connect again"
 _PINNED: Final = (
     "the connection was closed, because the primary has changed and its advisory locks, temporary tables and prepared "
     "statements are lost. Connect again"
@@ -133,6 +134,8 @@ class Router:
                 except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
                     self.roll_back()
                     is_behind = getattr(error, "sqlstate", "") == gate.BEHIND
+                    if is_behind and self.local.connection.closed:  # raftlog's own error must not hide the real one
+                        raise psycopg.OperationalError(_CLOSED) from error
                     if self.local.connection.closed or not (is_behind or isinstance(error, (*_NOT_READY, PrimaryLost))):
                         raise
                     reason = f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
