@@ -98,8 +98,8 @@ def main():
         scripts = {name: load(source, name) for name in options.names or FILES}
     with ThreadPoolExecutor() as pool:
         runs = list(pool.map(lambda role: run_role(role, scripts, options), [options.role] if options.role else ROLES))
-    verdicts = [summarize(results, 0 if options.names else REQUIRED_SHARE) for results in runs]
-    return int(not all(verdicts))
+    passed = [summarize(results, 0 if options.names else REQUIRED_SHARE) for results in runs]
+    return int(not all(passed))
 
 
 if __name__ == "__main__":
