@@ -146,22 +146,33 @@ def _held_until(call: Call) -> float:
 
 
 def one_advisory_holder(calls: Sequence[Call]) -> Checked:
-    """Once an advisory lock is granted, no statement that an earlier holder begins may succeed."""
+    """No two connections hold the same session-level advisory lock.
+
+    A connection relies on its lock from the grant until the start of its last statement that succeeded. It may learn
+    of the grant late, for example if its process is stopped, so that moment is only known to be within its call.
+    """
     checked = Checked()
-    last: dict[str, tuple[float, Call]] = {}  # by key: the holder that was the last to work, and when
+    last: dict[str, Call] = {}  # by key: the holder that was the last to work
     for call in sorted(
-        (each for each in calls if records.LOCKED in each.notes), key=lambda c: c.notes[records.LOCKED].at
+        (each for each in calls if records.LOCKED in each.notes), key=lambda each: each.notes[records.LOCKED].at
     ):
         key, granted_at = call.called.argument, call.notes[records.LOCKED].at
         checked.counts["released" if call.end == records.APPLIED else "lost or killed"] += 1
-        until, holder = last.get(key, (-math.inf, call))
-        if granted_at < until:
-            checked.mistakes.append(
-                f"{_name(call)} got the lock {until - granted_at:.3f} s before {_name(holder)} worked"
-            )
-        if (working := call.notes.get(records.WORKING)) and working.at > until:
-            last[key] = working.at, call
+        holder = last.get(key)
+        if holder is not None and granted_at < (until := _worked_until(holder)):
+            has_asked_later = call.called.at > holder.notes[records.LOCKED].at
+            if has_asked_later or records.WORKING in call.notes:
+                checked.mistakes.append(
+                    f"{_name(call)} got the lock {until - granted_at:.3f} s before {_name(holder)} worked"
+                )
+        if holder is None or _worked_until(call) > _worked_until(holder):
+            last[key] = call
     return checked
+
+
+def _worked_until(call: Call) -> float:
+    working = call.notes.get(records.WORKING)
+    return working.at if working else -math.inf
 
 
 def lock_errors(calls: Sequence[Call], faults: Sequence[tuple[float, float]]) -> Checked:

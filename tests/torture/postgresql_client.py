@@ -28,6 +28,13 @@ MIX: Final = (
     ("read", 8),
     ("advisory", 8),
 )
+# A query that any host could answer, a setting, and a write that goes through the log but changes no value.
+UNDER_LOCK: Final = (
+    "SELECT 1",
+    "SET application_name = 'holder'",
+    "UPDATE torture_marker SET reference = reference WHERE id = (SELECT min(id) FROM torture_marker)",
+)
+MAX_FAILURES: Final = 3
 
 
 class Deadlock(NotProposed):
@@ -66,29 +73,44 @@ class PostgresqlWorker(Worker):
             self.recorder.write(records.Prepared(called.number, attempt.steps))
 
     def _advisory(self, called: Called) -> None:
-        """Hold a session's lock, and note when each statement began that the connection still ran."""
+        """Hold a session-level lock, and note when each statement began that the connection still ran."""
         from django.db import connection
 
         try:
-            with connection.cursor() as cursor:
-                cursor.execute("SELECT pg_try_advisory_lock(hashtext(%s))", [called.argument])
-                if not cursor.fetchone()[0]:
-                    if self.rng.random() < 0.8:  # or all threads would soon be waiting here
-                        return
-                    cursor.execute("SELECT pg_advisory_lock(hashtext(%s))", [called.argument])
+            if self._take_advisory_lock(called.argument):
                 self.recorder.write(Noted(called.number, records.LOCKED, clock.monotonic()))
-                for _ in range(self.rng.choices((1, 10, 100), (75, 20, 5))[0]):
-                    clock.sleep(0.03)
-                    self._linger_if_asked()
-                    began_at = clock.monotonic()
-                    cursor.execute("SELECT 1")
-                    self.recorder.write(Noted(called.number, records.WORKING, began_at))
-                cursor.execute("SELECT pg_advisory_unlock(hashtext(%s))", [called.argument])
-                if not cursor.fetchone()[0]:
+                self._work_under_lock(called)
+                if not _run("SELECT pg_advisory_unlock(hashtext(%s))", called.argument):
                     self.broken(f"the connection works, but no longer has the advisory lock {called.argument}")
         except BaseException:
             connection.close()
             raise
+
+    def _take_advisory_lock(self, key: str) -> bool:
+        if _run("SELECT pg_try_advisory_lock(hashtext(%s))", key):
+            return True
+        if self.rng.random() < 0.8:  # or all threads would soon be waiting here
+            return False
+        _run("SELECT pg_advisory_lock(hashtext(%s))", key)
+        return True
+
+    def _work_under_lock(self, called: Called) -> None:
+        """Continue after errors, as a worker's loop does. On one server, a connection without its lock stays broken."""
+        from django.db import OperationalError
+
+        failures = 0
+        for _ in range(self.rng.choices((1, 10, 100), (75, 20, 5))[0]):
+            clock.sleep(0.03)
+            self._linger_if_asked()
+            began_at = clock.monotonic()
+            try:
+                _run(self.rng.choice(UNDER_LOCK))
+            except OperationalError:
+                failures += 1
+                if failures == MAX_FAILURES:
+                    raise SessionLost(f"{failures} statements have failed under the lock") from None
+            else:
+                self.recorder.write(Noted(called.number, records.WORKING, began_at))
 
     def _ends(self, called: Called, function: Callable[[], Any]) -> None:
         """After an error of PostgreSQL's own, such as a deadlock or a lost session, nothing may have been changed."""
@@ -116,6 +138,15 @@ class PostgresqlWorker(Worker):
             return super()._asked(proposal_id)
         except OperationalError:
             return records.UNANSWERED, None
+
+
+def _run(sql: str, *parameters: str) -> Any:
+    """Return the first value of the result, if there is one. A new cursor gives the backend a chance to reconnect."""
+    from django.db import connection
+
+    with connection.cursor() as cursor:
+        cursor.execute(sql, parameters or None)
+        return cursor.fetchone()[0] if cursor.description else None
 
 
 def run(work: OrmWork, stopping: Callable[[], bool]) -> None:

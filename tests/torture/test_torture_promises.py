@@ -97,5 +97,30 @@ def test_the_cases_are_counted(judge):
 @pytest.mark.parametrize(("key", "granted_at", "mistakes"), [("first", 2.9, 1), ("first", 3.1, 0), ("second", 2.9, 0)])
 def test_an_advisory_lock_is_not_granted_while_its_holder_can_still_work(key, granted_at, mistakes):
     holder = call(1, "advisory", "first", 0, 9, notes=[Noted(1, LOCKED, 1), Noted(1, WORKING, 3)])
-    other = call(2, "advisory", key, 0, 9, notes=[Noted(2, LOCKED, granted_at)])
+    other = call(2, "advisory", key, 2, 9, notes=[Noted(2, LOCKED, granted_at)])
     assert len(orm_promises.one_advisory_holder([holder, other]).mistakes) == mistakes
+
+
+def advisory(number, asked_at, granted_at, worked_at=None, **end):
+    notes = [Noted(number, LOCKED, granted_at), *([Noted(number, WORKING, worked_at)] if worked_at else [])]
+    return call(number, "advisory", "first", asked_at, 20, notes=notes, **end)
+
+
+@pytest.mark.parametrize(
+    ("calls", "mistakes"),
+    [
+        pytest.param([advisory(1, 0, 1, 9), advisory(2, 4, 5, 6)], 1, id="works on after a failover"),
+        pytest.param([advisory(1, 0, 1, 9), advisory(2, 4, 5)], 1, id="granted meanwhile"),
+        pytest.param([advisory(1, 0, 1, 9), advisory(2, 2, 3, 4), advisory(3, 5, 6, 7)], 2, id="two others"),
+        pytest.param([advisory(1, 0, 1, 4), advisory(2, 2, 5, 6)], 0, id="fails after a failover"),
+        pytest.param([advisory(1, 0, 6), advisory(2, 4, 5, 9)], 0, id="learns late of a lock that it has lost"),
+        pytest.param([advisory(1, 0, 6, 7), advisory(2, 4, 5, 9)], 1, id="and works with it"),
+    ],
+)
+def test_a_holder_must_not_use_its_connection_while_another_has_the_lock(calls, mistakes):
+    assert len(orm_promises.one_advisory_holder(calls).mistakes) == mistakes
+
+
+def test_two_holders_of_an_advisory_lock_are_a_violation_of_the_run(judge):
+    (problem,) = judge([advisory(1, 0, 1, 9, error="NotProposed"), advisory(2, 4, 5, 6, error="NotProposed")]).problems
+    assert problem.startswith("one holder of the lock")
