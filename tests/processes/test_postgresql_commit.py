@@ -261,6 +261,19 @@ def test_a_deposed_primary_commits_nothing(cluster, place):
     assert_truthful(response, False, application)
 
 
+@LONG
+def test_an_application_that_waits_for_a_frozen_primary_continues_on_the_next(cluster):
+    primary, follower, other = roles(cluster)
+    application, name = cluster.applications[follower], next(_names)
+    primary.server.pause()
+    try:
+        primary.kill()
+        application.run(*statements_of("autocommit", name))
+    finally:
+        primary.server.resume()
+    assert recover(cluster, other).count(name) == 1
+
+
 @pytest.mark.parametrize("victim", ["node", pytest.param("server", marks=LONG)])
 def test_no_value_of_a_sequence_is_repeated_after_a_failover(cluster, victim):
     """Neither value is in a row any more, so the new primary can know them only from the sequence's position."""

@@ -9,6 +9,7 @@ A session belongs to its connection's thread. The caches need no lock, because e
 
 from __future__ import annotations
 
+import selectors
 from collections.abc import Callable, Generator, Iterable
 from math import inf
 from typing import Any, Final
@@ -77,16 +78,23 @@ class WatchedConnection(psycopg.Connection[Any]):
         due, ready = clock.monotonic() + WATCH_INTERVAL, None
         while True:
             try:
-                ready = yield gen.send(ready)
+                wanted = gen.send(ready)
             except StopIteration as end:
                 return end.value
-            if not ready and clock.monotonic() > due:
+            ready = yield wanted
+            if clock.monotonic() > due and not self._is_ready(wanted):
                 try:
                     watch()
                 except Exception:
                     self.pgconn.finish()
                     raise
                 due = clock.monotonic() + WATCH_INTERVAL
+
+    def _is_ready(self, wanted: waiting.Wait) -> bool:
+        """Ask the socket itself, because psycopg before 3.2.11 also reports it as ready when a wait has timed out."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.pgconn.socket, wanted)
+            return bool(selector.select(0))
 
 
 class Session:
