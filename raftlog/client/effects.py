@@ -16,7 +16,8 @@ from typing import Any, Final, Self
 
 from raftlog.client.contention import Contention
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
-from raftlog.exceptions import NotProposed, ProposalError, RaftlogError
+from raftlog.client.handling import is_retried, is_unavailable
+from raftlog.exceptions import NotProposed, ProposalError
 
 ATTEMPTS: Final = 10
 
@@ -61,7 +62,7 @@ class Effects:
         # Whether a stored file may have been deleted or overwritten. This does not prevent a retry after a conflict.
         self.has_destroyed_file = False
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
-        self.failure: RaftlogError | None = None
+        self.failure: BaseException | None = None
 
     def __enter__(self) -> Self:
         self.outer = _effects.get()
@@ -137,8 +138,16 @@ def note_conflict() -> None:
 
 def note_error(error: Exception) -> None:
     """Record an error if it is a conflict. The thread that aborted the transaction may not be the work's own."""
-    if isinstance(error, TransactionConflict):
+    if is_retried(error):
         note_conflict()
+        note_failure(error)
+
+
+def note_retry() -> None:
+    """Record that work is run again, so that the conflict of its last attempt does not explain a later response."""
+    for effects in _enclosing():
+        if effects.failure is not None and is_retried(effects.failure):
+            effects.failure = None
 
 
 @contextmanager
@@ -157,9 +166,16 @@ def own_retries() -> Iterator[None]:
 
 def note_failure(error: BaseException) -> None:
     """Record a failed proposal or read, so that the current work sees it even if other code swallows the exception."""
-    if isinstance(error, ProposalError | ReadNotConfirmed):
+    if isinstance(error, ProposalError) or is_unavailable(error):
         for effects in _enclosing():
             effects.failure = error
+
+
+def note_server_down(error: Exception) -> None:
+    """Record that this host's database server is unavailable. The application still gets the driver's `error`."""
+    failure = ReadNotConfirmed(f"this host's database server is unavailable: {str(error).strip()}")
+    failure.__cause__ = error
+    note_failure(failure)
 
 
 @contextmanager

@@ -55,6 +55,12 @@ class WriteLockLost(TransactionConflict):
     """The transaction's process was stopped or its host was cut off, so it lost its lock. It was rolled back."""
 
 
+class PrimaryLost(TransactionConflict):
+    """A failover ended the transaction on PostgreSQL. It was rolled back and can be retried.
+
+    A session that an administrator or a time limit ends raises the same exception as on Django's own backend."""
+
+
 class TransactionTooLarge(exceptions.PayloadTooLarge, OperationalError):
     """The transaction exceeds `RAFTLOG["MAX_TRANSACTION_BYTES"]` or the free disk space, and was rolled back."""
 

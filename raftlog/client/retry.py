@@ -23,6 +23,7 @@ from raftlog.client import effects
 from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects, Restart, SavedFiles
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.handling import is_retried
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
 from raftlog.runtime import clock
@@ -49,6 +50,7 @@ def retry(run: Callable[[int], Result], may_retry: Callable[[int, TransactionCon
         except TransactionConflict as conflict:
             if not may_retry(attempt, conflict):
                 raise
+        effects.note_retry()
         attempt += 1
 
 
@@ -104,7 +106,7 @@ def run_with_retries(work: Callable[[], Result], contention: Contention) -> Resu
                 if restart.effects is not this:
                     raise
             except Exception as error:
-                this.has_conflicted |= isinstance(error, TransactionConflict)
+                this.has_conflicted |= is_retried(error)
                 if not this.must_retry:
                     raise
             finally:

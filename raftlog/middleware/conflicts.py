@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponse
 
 from raftlog.client import effects
 from raftlog.client.contention import Contention
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.handling import is_retried
 from raftlog.client.retry import run_with_retries
 from raftlog.middleware.recorded_request import RecordedRequest
 from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
@@ -42,7 +42,7 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
         """If the request will be retried, return a placeholder response, so that Django reports no error."""
-        if isinstance(exception, TransactionConflict):
+        if is_retried(exception):
             effects.note_conflict()
         if (work := effects.current()) is None or not work.must_retry:
             return super().process_exception(request, exception)

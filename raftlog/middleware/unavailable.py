@@ -20,24 +20,14 @@ from django.utils.translation import gettext as _
 
 from raftlog.client import waits
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import DatabaseMissing, ReadNotConfirmed
+from raftlog.client.handling import Retry, handling_of, is_unavailable
 from raftlog.client.retry import writes_watched
-from raftlog.exceptions import (
-    CommandNotSupported,
-    ConfigurationChangeRefused,
-    NotProposed,
-    OutcomeUnknown,
-    PayloadTooLarge,
-)
 from raftlog.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.middleware")
 
 TEMPLATE: Final = "503.html"  # used if the project has it, with `title`, `detail` and `status` in the context
 REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
-UNAVAILABLE: Final = (NotProposed, OutcomeUnknown, ReadNotConfirmed, DatabaseMissing)
-# No host would accept these, because the request or the project is at fault.
-DETERMINISTIC: Final = (PayloadTooLarge, CommandNotSupported, ConfigurationChangeRefused)
 
 PAGE: Final = """<!doctype html>
 <html lang="{language}">
@@ -48,7 +38,7 @@ PAGE: Final = """<!doctype html>
 
 
 class ServiceUnavailableMiddleware:
-    """Answers 503 if a request cannot use the database, because the local node is down or there is no leader.
+    """Answers 503 if a request cannot use the database, because of a failover, or a node or leader that is down.
 
     The response has `Retry-After`, so that a load balancer can send the request to another host, and uses your
     `503.html` template if there is one. Put the middleware first in `MIDDLEWARE`, so that it also covers the others.
@@ -78,7 +68,10 @@ class ServiceUnavailableMiddleware:
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
         request.raftlog_has_raised = True  # type: ignore[attr-defined]
         effects: Effects = request.raftlog_effects  # type: ignore[attr-defined]
-        return unavailable(request, exception, effects) if is_unavailable(exception) else None
+        error: BaseException = exception
+        if effects.failure is not None and exception.__cause__ and exception.__cause__ is effects.failure.__cause__:
+            error = effects.failure  # raftlog's account of an error of the driver
+        return unavailable(request, error, effects) if is_unavailable(error) else None
 
 
 def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
@@ -91,16 +84,9 @@ def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
     return response.status_code == 500
 
 
-def is_unavailable(error: BaseException | None) -> bool:
-    """Return whether the log was unreachable or timed out, so that another host might succeed."""
-    return isinstance(error, UNAVAILABLE) and not any(
-        isinstance(each, DETERMINISTIC) for each in (error, error.__cause__)
-    )
-
-
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
     """Return the response to a request that failed with an error for which is_unavailable() is true."""
-    is_undone = not (isinstance(error, OutcomeUnknown) or effects.count or effects.has_destroyed_file)
+    is_undone = not (handling_of(error).retry is Retry.CHECK_FIRST or effects.count or effects.has_destroyed_file)
     if is_undone:
         title, detail = _("Service temporarily unavailable"), _("Nothing was changed. Please try again.")
     elif request.method in REPEATABLE:

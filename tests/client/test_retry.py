@@ -409,7 +409,7 @@ def test_a_statement_that_is_retried_by_itself_does_not_repeat_the_request(datab
 @override_settings(ROOT_URLCONF=__name__, MIDDLEWARE=["raftlog.middleware.ServiceUnavailableMiddleware"])
 def test_without_the_retry_middleware_a_view_runs_once_and_takes_the_write_lock(database, write_locks):
     events = write_locks(conflicts=1)
-    assert post("/write/").status_code == 500
+    assert post("/write/").status_code == 503
     assert (RUNS, events) == (["runs"], ["write lock", "commit", "end"])
 
 

@@ -33,6 +33,7 @@ from raftlog.backends.postgresql.pooling import (
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.schema.ownership import assign_own_objects
 from raftlog.backends.postgresql.schema.setup import start_session
+from raftlog.client import effects
 from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import ApplyStopped
@@ -68,6 +69,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return bool(self.alias != NO_DB_ALIAS)
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        try:
+            return self._connect(conn_params)
+        except psycopg.OperationalError as error:
+            effects.note_server_down(error)
+            raise
+
+    def _connect(self, conn_params: dict[str, Any]) -> Any:
         if not self._is_replicated or self.pool:
             return super().get_new_connection(conn_params)
         level = self._chosen_isolation_level()

@@ -36,7 +36,7 @@ from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.replayable import as_replay
 from raftlog.backends.postgresql.sql.statements import CONTROL, StatementInfo, describe, replayable
-from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.backends.postgresql.transaction import RUN_DEFERRED, Transaction
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
@@ -279,7 +279,7 @@ class StatementInterceptor(Transaction):
         elif not (self._may_be_large(call) and self._run_limited(call)):
             self._send_call(self.session, call)
         if any("advisory" in name for name in info.calls):  # it guards things outside the database
-            self.router.confirm(0.0)
+            self.confirm_lock()
 
     def _change_session(self, call: Call) -> None:
         info = call.info
@@ -388,7 +388,7 @@ class StatementInterceptor(Transaction):
     def _commit_open(self) -> None:
         if stored_code.may_be_deferred(self):
             with stored_code.unrepeatable(self):
-                self.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+                self.session.run(RUN_DEFERRED)
         super()._commit_open()
 
     def _change_schema(self, call: Call) -> None:

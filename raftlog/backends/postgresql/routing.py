@@ -16,7 +16,7 @@ from raftlog.backends.postgresql import sessions
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.locks import gate
 from raftlog.backends.postgresql.sessions import Session
-from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
+from raftlog.client.exceptions import PrimaryLost, ReadNotConfirmed
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.runtime import clock, forks
 from raftlog.state_machine.metadata.applied import CURRENT_ROW
@@ -29,7 +29,8 @@ RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
 # The first transaction waits until the server has everything that this host may have seen, and must not fix the
 # snapshot of the second.
 _ENTER: Final = (
-    "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; SELECT * FROM raftlog.enter({}); COMMIT"
+    "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; SELECT * FROM raftlog.enter({}); "
+    "SELECT raftlog.require_open({}); COMMIT"
 )
 _NOT_READY: Final = (
     psycopg.OperationalError,
@@ -54,10 +55,6 @@ class Begun(NamedTuple):
     base: int
     schema_version: int | None
     can_prepare: bool
-
-
-class PrimaryLost(TransactionConflict):
-    """The transaction ended with its primary or its session, and was rolled back."""
 
 
 def primary_of(session: Session) -> Primary | None:
@@ -120,7 +117,7 @@ class Router:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         begin = f"BEGIN {modes}; {START}"
         if self.log.is_inline:  # a test database
-            return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0)}; {begin}")[0][0])
+            return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0, 0)}; {begin}")[0][0])
         primary, index = _primaries.get(self.local.database), self._read_index()
         deadline, reason = clock.monotonic() + self.log.timeout, "the cluster has no primary"
         while True:
@@ -130,7 +127,8 @@ class Router:
                     session = self.last = self._session_for(primary)
                     self.use(session).connection.watch = self._watch
                     lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
-                    return Begun(session, primary.epoch, *session.run(f"{_ENTER.format(index)}; {begin}; {lock}")[0][0])
+                    enter = _ENTER.format(index, primary.epoch)
+                    return Begun(session, primary.epoch, *session.run(f"{enter}; {begin}; {lock}")[0][0])
                 except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
                     self.roll_back()
                     is_behind = getattr(error, "sqlstate", "") == gate.BEHIND

@@ -21,11 +21,13 @@ from psycopg import errors, generators
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.sql import quote
 
+from raftlog.backends.postgresql import failover, interruption
 from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
 from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.locks.prepared import finish_prepared
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
-from raftlog.backends.postgresql.routing import Begun, PrimaryLost, Router
+from raftlog.backends.postgresql.routing import Begun, Router
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.sessions import Session
@@ -34,6 +36,7 @@ from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.exceptions import (
     NotReplicable,
+    PrimaryLost,
     ReadNotConfirmed,
     TransactionConflict,
     TransactionNotProposed,
@@ -43,6 +46,7 @@ from raftlog.client.exceptions import (
 from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
+from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.metadata.changes import ChangeCollector
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
@@ -62,10 +66,11 @@ from raftlog.state_machine.transactions.write_set import (
 )
 
 ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes each time
-# Runs the deferred constraints and triggers, as COMMIT would, and returns a FinalState.
-_COLLECT: Final = """
-SET CONSTRAINTS ALL IMMEDIATE;
-SET LOCAL statement_timeout = 0;
+# Runs the deferred constraints and triggers as COMMIT would, which is without a time limit.
+RUN_DEFERRED: Final = "SET LOCAL statement_timeout = 0; SET CONSTRAINTS ALL IMMEDIATE"
+# Returns a FinalState.
+_COLLECT: Final = f"""
+{RUN_DEFERRED};
 SELECT current_setting('raftlog.capture'), sequences, counts, raftlog.schema_version(),
     current_setting('transaction_isolation'), current_setting('transaction_read_only')::boolean
 FROM raftlog.transaction_effects()"""
@@ -77,6 +82,8 @@ _HELD_CURSOR_WRITES: Final = (
     "the transaction was rolled back, because the query of a cursor WITH HOLD may write or use a sequence. Call "
     ".iterator() inside atomic(), declare the cursor without HOLD, or close it before the commit"
 )
+# A transaction that is OPEN is idle on the server only if an exception has interrupted its end.
+_NOTHING_TO_COMMIT: Final = (TransactionStatus.INERROR, TransactionStatus.IDLE)
 _CANNOT_PREPARE: Final = (
     "a SERIALIZABLE transaction that writes must be prepared before it commits, and this one cannot be. Set "
     "max_prepared_transactions in postgresql.conf, and use no temporary tables or held cursors in its session"
@@ -128,14 +135,16 @@ class Transaction(BaseTransaction):
         # Only the node's connections have one. ApplyPort.cancel_blockers() sets it.
         self.unblocker: Unblocker | None = None
         self._has_editor = False
+        self._parameters = parameters
         self._clear()
 
     def _clear(self) -> None:
-        self.state, self._death = State.IDLE, None
+        self._began_at = 0.0  # by the monotonic clock
+        self._first_user = b""  # the session user when it began
         self._begun = Begun(self.local, 0, 0, None, can_prepare=False)
         self._is_proposed = self._is_applied = False  # whether its entry was sent, and this host has applied it
         self._activity: Wait | None = None  # tells those who wait for its locks whose they are
-        self._gid = ""  # once the commit has inserted its marker, or has prepared it
+        self._gid = ""  # from before the commit inserts its marker or prepares it, while this connection must end it
         self.session: Session = self.local  # where statements run
         self.altered: Altering | None = None  # from the first schema statement on
         self.command: CommandResult | None = None  # the queued command that it runs
@@ -144,6 +153,7 @@ class Transaction(BaseTransaction):
         self.may_write = self.ran_code = self.may_pin = self.sets_context = self.prevents_prepare = False
         self.may_be_read_only = False  # whether it may have become read-only after it had written
         self.has_advisory_lock = False  # of those that end with the transaction
+        self.state, self._death = State.IDLE, None  # last, so that it is cleared again if an exception interrupts this
 
     @cached_property
     def applier(self) -> TransactionApplier:
@@ -180,16 +190,35 @@ class Transaction(BaseTransaction):
             effects.note_conflict()
             count_conflict()
             raise retry_error(str(error.diag.message_primary)) from error
-        if self.state is State.OPEN and (self.session.connection.closed or isinstance(error, PrimaryLost)):
-            self.die(lost := self._lost(error))
-            if lost is not error:
-                raise lost from error
+        if self.state is not State.OPEN:
+            if isinstance(error, psycopg.Error) and self.connection.broken and failover.is_down(self._parameters):
+                effects.note_server_down(error)
+            return
+        is_lost = isinstance(error, PrimaryLost) or getattr(error, "sqlstate", "") == gate.BEHIND
+        if not (is_lost or self.session.connection.closed):
+            return
+        death = error
+        if isinstance(error, psycopg.Error) and (is_lost or self._is_failover(error)):
+            reason = f"the transaction has ended with its primary: {str(error).strip()}"
+            death = PrimaryLost(f"{reason}. Nothing was changed; retry")
+        self.die(death)
+        effects.note_error(death)
+        if isinstance(death, psycopg.Error):  # it was ended on purpose, which on one server ends the connection
+            self.connection.close()
+        if death is not error:
+            raise death from error
 
-    def _lost(self, error: Exception) -> Exception:
-        if not isinstance(error, psycopg.Error):
-            return error
-        effects.note_conflict()
-        return PrimaryLost(f"its session on the primary has ended: {str(error).strip()}. Nothing was changed; retry")
+    def _is_failover(self, error: psycopg.Error) -> bool:
+        def has_moved() -> bool:
+            try:
+                return self.router.has_moved()
+            except (ReadNotConfirmed, psycopg.OperationalError):
+                return True
+
+        if self._is_applied:  # it must not be repeated
+            return False
+        age = clock.monotonic() - self._began_at
+        return failover.is_failover(error, self._parameters, self.session.address, self._begun.epoch, age, has_moved)
 
     # Begin
 
@@ -198,7 +227,8 @@ class Transaction(BaseTransaction):
             return
         with Wait(WaitEvent.PRIMARY):
             self._begun = begun = self._begin(modes, writes=writes)
-        self.session = begun.session
+        self.session, self._began_at = begun.session, clock.monotonic()
+        self._first_user = self._session_user()
         self._activity = reporter.add(Wait(None, str(self.session.pid)))
         self.session.see(begun.schema_version)
         self.state = State.OPEN
@@ -220,6 +250,16 @@ class Transaction(BaseTransaction):
             self.router.roll_back()
             self.applier.make_tables()
             return self.router.begin(modes)
+
+    def _session_user(self) -> bytes:
+        return self.session.connection.pgconn.parameter_status(b"session_authorization") or b""
+
+    def confirm_lock(self) -> None:
+        """Check that the server which has granted an advisory lock is still the primary."""
+        self.router.confirm(0.0)
+        # The router relies on this host's node to end the session, but that may lack the privileges of its role.
+        if self.session is self.local and not (self._begun.can_prepare or self.log.is_inline):
+            self.session.run(f"SELECT raftlog.require_open({self._begun.epoch})")
 
     def lock_schema(self) -> None:
         """PostgreSQL's own locks order the migrations."""
@@ -243,10 +283,7 @@ class Transaction(BaseTransaction):
             retry(run_and_commit, self._may_try_again)
 
     def _may_try_again(self, attempt: int, conflict: TransactionConflict) -> bool:
-        if not isinstance(conflict, PrimaryLost) or attempt == ATTEMPTS or self.connection.closed:
-            return False
-        # A session that was terminated although the primary is the same was cancelled on purpose.
-        return getattr(conflict.__cause__, "sqlstate", "") != "57P01" or self.router.has_moved()
+        return isinstance(conflict, PrimaryLost) and attempt < ATTEMPTS and not self.connection.closed
 
     # Commit
 
@@ -265,7 +302,7 @@ class Transaction(BaseTransaction):
             with self.committing(), self.request():
                 if self.state is State.DEAD:
                     self._end_dead()
-                elif self.state is State.OPEN and self.session.status is not TransactionStatus.INERROR:
+                elif self.state is State.OPEN and self.session.status not in _NOTHING_TO_COMMIT and not self._gid:
                     self._commit_open()
         except psycopg.Error as error:
             if error.diag.source_function == "AtPrepare_Notify":
@@ -276,36 +313,45 @@ class Transaction(BaseTransaction):
                 raise NotReplicable(_MADE_READ_ONLY) from error
             if isinstance(error, errors.ReadOnlySqlTransaction) and self.prevents_prepare:
                 raise NotReplicable(_HELD_CURSOR_WRITES) from error
-            if error.sqlstate == gate.BEHIND:
-                raise self._lost(error) from error
             raise
         finally:
             self._abandon()
 
     def _commit_open(self) -> None:
-        session, capture = self.session, self.session.capture
-        if not (self.may_write or self.command or capture.has_changes):
+        if not (self.may_write or self.command or self.session.capture.has_changes):
             self._commit_unchanged()
             return
+        try:
+            self._commit_changes()
+        except BaseException as error:
+            if isinstance(error, TransactionConflict | TransactionNotProposed):  # its entry will never be applied
+                self._is_proposed = False
+            elif isinstance(error, TransactionOutcomeUnknown):  # the log was asked in vain; the primary's node tries
+                self._gid = ""
+            self._release_locks()  # _abandon() continues this if an exception interrupts it
+            raise
+
+    def _commit_changes(self) -> None:
+        session, capture = self.session, self.session.capture
         can_prepare = self._can_prepare()
         gid = f"raftlog-{session.pid}-{os.urandom(8).hex()}{'' if can_prepare else gate.UNPREPARED}"
         if can_prepare and capture.has_writes and capture.is_small and not (self.altered or self.may_be_read_only):
-            final = FinalState(*session.run(f"{_COLLECT}; {self._marking(gid)}")[0][0])  # the usual, one round trip
-            self._gid = gid
+            rows = self._run_preparing(gid, f"{_COLLECT}; {self._marking(gid)}")  # the usual, one round trip
+            final = FinalState(*rows[0][0])
         else:
             final = self._collect()
-        try:
-            capture.verify(final.top)
-            if capture.has_writes or self.command:
-                self._commit_writes(gid, final, can_prepare=can_prepare)
-            elif capture.has_changes or (final.sequences and not final.is_read_only):
-                self._commit_without_writes(gid if can_prepare else "", final)
-            else:
-                self._commit_unchanged(gid if can_prepare and self.ran_code else "")
-        except BaseException as error:
-            if not self._is_proposed or isinstance(error, TransactionConflict | TransactionNotProposed):
-                self._roll_back_prepared()  # otherwise the entry may be in the log
-            raise
+        capture.verify(final.top)
+        if capture.has_writes or self.command:
+            self._commit_writes(gid, final, can_prepare=can_prepare)
+        elif capture.has_changes or (final.sequences and not final.is_read_only):
+            self._commit_without_writes(gid if can_prepare else "", final)
+        else:
+            self._commit_unchanged(gid if can_prepare and self.ran_code else "")
+
+    def _run_preparing(self, gid: str, sql: str) -> list[list[Any]]:
+        """Note the gid first, because the server may prepare the transaction although this raises."""
+        self._gid = gid
+        return self.session.run(sql)
 
     def _collect(self) -> FinalState:
         final = FinalState(*self.session.run(_COLLECT)[0][0])
@@ -334,8 +380,7 @@ class Transaction(BaseTransaction):
         """
         write_set = self._write_set("", final)
         if gid:
-            self.session.run(_PREPARE.format(quote(gid)))
-            self._gid = gid
+            self._run_preparing(gid, _PREPARE.format(quote(gid)))
         else:
             self._check_unprepared(final.isolation)
         try:
@@ -344,19 +389,24 @@ class Transaction(BaseTransaction):
             self._is_proposed = False  # whatever becomes of the entry, the transaction may be rolled back
         if gid:
             with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # its entry has taken effect anyway
-                self._finish_prepared("COMMIT")
+                self._commit_prepared()
         elif self.session.status is not TransactionStatus.IDLE:  # a test database has committed it already
             self.session.run(_COMMIT)
 
     def _propose(self, write_set: WriteSet) -> None:
         with self._listening(), self._in_order():
             if (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
+                if apply_result.reason == ABORTED:  # raise the server's error instead, if it has ended the session
+                    self._is_proposed, self._gid = False, ""
+                    self.session.run("")
                 raise self._refused(apply_result)
         self._is_applied = True
 
     def _can_prepare(self) -> bool:
         session = self.session
         if not self._begun.can_prepare or session.has_temporary or self.prevents_prepare or self.log.is_inline:
+            return False
+        if self._session_user() != self._first_user:  # the node, or this session afterwards, may be unable to finish it
             return False
         # PREPARE fails if the session and the transaction hold the same advisory lock. SERIALIZABLE has to try.
         if self.has_advisory_lock and (self.may_pin or session.is_pinned):
@@ -378,24 +428,14 @@ class Transaction(BaseTransaction):
     def _commit_unchanged(self, gid: str = "") -> None:
         """With a gid, prepare first: only that reveals a notification from a function, which other hosts would miss."""
         if gid:
-            self.session.run(_PREPARE.format(quote(gid)))
-            self._gid = gid
-            self._finish_prepared("COMMIT")
+            self._run_preparing(gid, _PREPARE.format(quote(gid)))
+            self._commit_prepared()
         else:
             self.session.run(_COMMIT)
         self._listen()
 
-    def _finish_prepared(self, verb: str) -> None:
-        """COMMIT or ROLLBACK. Only the role that has prepared a transaction may, whatever SET ROLE has chosen."""
-        session, finish = self.session, f"{verb} PREPARED {quote(self._gid)}"
-        try:
-            session.run(finish)
-        except errors.InsufficientPrivilege:
-            (((role,),),) = session.run("SHOW role; SET ROLE NONE")
-            try:
-                session.run(finish)
-            finally:
-                session.run(f"SET ROLE {quote(role)}")
+    def _commit_prepared(self) -> None:
+        finish_prepared(self.session.cursor, "COMMIT", self._gid)
         self._gid = ""
 
     def _marking(self, gid: str) -> str:
@@ -425,8 +465,7 @@ class Transaction(BaseTransaction):
                 session.run(_COMMIT)
             self.applier.has_rows = True
         elif origin is not None and origin.gid and not self._gid:  # its fragments, if any, are in the log by now
-            session.run(self._marking(origin.gid))
-            self._gid = origin.gid
+            self._run_preparing(origin.gid, self._marking(origin.gid))
             if origin.gid.endswith(gate.UNPREPARED):  # the server finishes this even if the application dies
                 waiting = f"SELECT raftlog.await_release({quote(origin.gid)}, {self.log.timeout}); {_COMMIT}"
                 session.connection.pgconn.send_query(waiting.encode())
@@ -459,19 +498,25 @@ class Transaction(BaseTransaction):
             elif session is not self.local:
                 self._note_session_state()  # first, because the session is given up if the primary changes meanwhile
                 session.run(gate.awaiting_end(self._gid))
+        self._gid = ""
 
-    def _roll_back_prepared(self) -> None:
-        """The entry was not and will never be applied. If this fails, the primary's node does it later."""
-        self._is_proposed = False
-        with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):
-            if self.session.status is TransactionStatus.ACTIVE:
-                self.session.connection.cancel_safe(timeout=1.0)
-            elif self._gid and not self.session.connection.closed:
-                self._finish_prepared("ROLLBACK")
+    def _release_locks(self) -> None:
+        """End a transaction whose commit has raised. It is rolled back here only if no entry can commit it."""
+        session, gid = self.session, self._gid
+        if not gid:
+            return
+        if not self._is_proposed:
+            # The node notices that a session has ended, unless a pooler hides its process ID.
+            if not (interruption.roll_back(session, gid) or gid.endswith(gate.UNPREPARED) or session.pid):
+                interruption.propose_abort(gid, self.log)
+        elif self._is_applied and not gid.endswith(gate.UNPREPARED):  # the node commits it
+            interruption.fetch_pending(session)
+        else:
+            interruption.resolve(session, gid, self.log)
+        self._gid = ""
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.reason == OLD_EPOCH:
-            effects.note_conflict()
             return PrimaryLost(f"{apply_result.reason}; nothing was changed. Retry the transaction")
         if self._is_proposed and apply_result.reason not in (ABORTED, DUPLICATE_COMMAND, FRAGMENTS_EXPIRED):
             unknown = TransactionOutcomeUnknown(_REJECTED_HERE.format(apply_result.reason), "")
@@ -513,6 +558,10 @@ class Transaction(BaseTransaction):
             if self.state is State.OPEN:
                 with self.internal():
                     self._end_on_server(session)
+        except BaseException:
+            if session.status is not TransactionStatus.IDLE:  # or the next statement would continue the transaction
+                session.connection.pgconn.finish()
+            raise
         finally:
             if self.unblocker is not None:
                 self.unblocker.ended()
@@ -526,6 +575,7 @@ class Transaction(BaseTransaction):
             self._clear()
 
     def _end_on_server(self, session: Session) -> None:
+        self._release_locks()
         if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and the server decides without us
             session.connection.pgconn.finish()
         self.router.roll_back()

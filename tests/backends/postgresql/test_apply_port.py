@@ -34,13 +34,14 @@ def terminate(raw):
         other.execute("SELECT pg_terminate_backend(%s, 60000)", [raw.info.backend_pid])
 
 
-def test_a_transaction_whose_session_ends_without_a_message_conflicts(host):
-    with pytest.raises(TransactionConflict, match="has ended"), transaction.atomic(host.name):  # noqa: PT012 (one block)
+def test_a_transaction_whose_session_ends_without_a_message_is_no_failover(host):
+    with pytest.raises(OperationalError) as caught, transaction.atomic(host.name):  # noqa: PT012 (one block)
         host.run("UPDATE worded SET n = 5")
         terminate(raw := host.connection.connection)
         raw.pgconn.consume_input()
         raw.pgconn.is_busy()  # outside a query, libpq takes the error for a notice
         host.run("SELECT 1")
+    assert caught.type is OperationalError
     assert host.run("SELECT n FROM worded") == [(1,), (1,)]
 
 

@@ -246,12 +246,11 @@ def test_many_threads_increment_one_row(django_db_blocker):
             database.close()
 
 
-def test_a_transaction_that_is_cancelled_while_it_rolls_back_to_a_savepoint_does_not_end_silently(cluster):
+def test_a_transaction_that_a_failover_ends_while_it_rolls_back_to_a_savepoint_does_not_end_silently(cluster):
     host = cluster.hosts[1]
 
-    with pytest.raises(TransactionConflict, match="session"), transaction.atomic(host.alias):  # noqa: PT012
+    with pytest.raises(TransactionConflict, match="primary"), transaction.atomic(host.alias):  # noqa: PT012
         host.run("INSERT INTO worded VALUES ('a', 1)")
         with transaction.atomic(host.alias):
-            [(pid,)] = host.run("SELECT pg_backend_pid()")
-            host.replica.connection.execute("SELECT pg_terminate_backend(%s, 60000)", [pid])
+            cluster.elect(host)
             transaction.set_rollback(True, host.alias)

@@ -2,7 +2,8 @@
 
 The *gate* is an empty table that exists only on the primary's server, and is named after the epoch. A transaction locks
 it without taking a snapshot, and keeps that lock while it is prepared. Dropping the table therefore waits for all
-transactions, and admits no more.
+transactions, and admits no more. A session that the node may not terminate can keep the table from being dropped, so a
+sequence also names the epoch that is open.
 
 A transaction inserts a *marker* row before its entry is proposed, and the apply metadata of that entry deletes it. A
 visible marker shows that the server has committed rows that the applied index does not cover yet.
@@ -13,6 +14,7 @@ locks end although its entry may still commit, so nothing else may commit until 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
@@ -21,9 +23,13 @@ import psycopg
 from psycopg import errors
 from psycopg.sql import quote
 
+from raftlog.backends.postgresql.locks.prepared import finish_prepared
+from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions.table_schema import quoted
+
+logger = logging.getLogger("raftlog.apply")
 
 BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transaction for now
 CUT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
@@ -38,6 +44,7 @@ OPTIONS: Final = (
     "SET client_min_messages = error"
 )
 
+_OPEN_EPOCH: Final = "coalesce(pg_sequence_last_value('raftlog.open_epoch'), 0)"
 _OBJECTS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog.markers (gid text PRIMARY KEY)",
     # Sequences serve as variables that ignore snapshots and rollbacks. They hold the xid of the last unprepared
@@ -45,6 +52,14 @@ _OBJECTS: Final = (
     "CREATE SEQUENCE IF NOT EXISTS raftlog.unprepared MINVALUE 0",
     f"CREATE SEQUENCE IF NOT EXISTS raftlog.released MINVALUE {-(2**63)}",
     "CREATE SEQUENCE IF NOT EXISTS raftlog.schema_xid",
+    "CREATE SEQUENCE IF NOT EXISTS raftlog.open_epoch MINVALUE 0",  # 0 once the node has begun to close the gate
+    # A test database has the epoch 0, and no gate.
+    f"""CREATE OR REPLACE FUNCTION raftlog.require_open(epoch bigint) RETURNS void {OPTIONS} AS $$
+BEGIN
+    IF epoch <> 0 AND (epoch <> {_OPEN_EPOCH} OR to_regclass('raftlog.gate_' || epoch) IS NULL) THEN
+        RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = format('it is not the primary of epoch %s', epoch);
+    END IF;
+END $$""",
     # Names the schema that the caller's snapshot shows. NULL: a newer one has been committed, or is about to be.
     f"""CREATE OR REPLACE FUNCTION raftlog.schema_version() RETURNS bigint STABLE {OPTIONS} AS $$
 DECLARE
@@ -94,6 +109,9 @@ BEGIN
     IF NOT is_prepared THEN
         PERFORM pg_advisory_xact_lock({_UNPREPARED_LOCK});
     END IF;
+    IF {_OPEN_EPOCH} = 0 THEN
+        RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'this server is no longer the primary';
+    END IF;
     IF raftlog.is_unprepared_lost() THEN
         RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'another session was lost during its commit';
     END IF;
@@ -119,8 +137,10 @@ SCHEMA_CHANGES: Final = "SELECT setval('raftlog.schema_xid', pg_current_xact_id(
 
 _HERE: Final = "database = (SELECT oid FROM pg_database WHERE datname = current_database())"
 _GATES: Final = "FROM pg_class WHERE relnamespace = to_regnamespace('raftlog') AND relname ~ '^gate_[0-9]+$'"
-_END_SESSIONS: Final = f"SELECT pg_terminate_backend(pid) FROM pg_locks WHERE {_HERE} AND granted AND "
-_PREPARED: Final = "FROM pg_prepared_xacts WHERE database = current_database() AND gid LIKE 'raftlog-%%'"
+_HOLDERS: Final = f"SELECT DISTINCT pid FROM pg_locks WHERE {_HERE} AND granted AND pid IS NOT NULL AND "
+# raftlog prepares no transaction that the node could not finish, but any role may choose such a name.
+_PREPARED: Final = """
+FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^raftlog-' AND pg_has_role(owner, 'MEMBER')"""
 # A gid has the pid of its session, or 0 behind a pooler.
 _ABANDONED: Final = f"""
 SELECT gid {_PREPARED} AND (prepared < now() - %s * interval '1 s'
@@ -163,10 +183,10 @@ def table_of(epoch: int) -> str:
     return f"raftlog.gate_{epoch}"
 
 
-def awaiting_end(gid: str) -> str:
-    """Return SQL that waits until a transaction with a marker has committed or rolled back."""
+def awaiting_end(gid: str, seconds: float = 0.0) -> str:
+    """Return SQL that waits until a transaction with a marker has committed or rolled back. 0 seconds: no limit."""
     lock = f"pg_advisory_xact_lock_shared({LOCK_CLASS}, hashtext({quote(gid)}))"
-    return f"SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; SELECT {lock}"
+    return f"SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = {round(seconds * 1000)}; SELECT {lock}"
 
 
 def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
@@ -203,7 +223,7 @@ class Gate:
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         self.connection = connection
         connection.prepare_threshold = None
-        self._has_other_roles = False  # whether it has had to finish a transaction of another role
+        self._own_role = ""  # as for finish_prepared(), once it has had to finish a transaction of another role
         self._run("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off; SET synchronous_commit = local")
         self._run("SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off")
 
@@ -211,27 +231,19 @@ class Gate:
         return self.connection.execute(sql.encode(), parameters or None)
 
     def _finish(self, command: str, gid: str) -> None:
-        """Commit or roll back a prepared transaction, which only a superuser or its own role may do."""
-        if not self._has_other_roles:
-            with suppress(errors.InsufficientPrivilege):
-                self._run(f"{command} PREPARED {quote(gid)}")
-                return
-            self._has_other_roles = True
-        self._run("SELECT set_config('role', owner, false) FROM pg_prepared_xacts WHERE gid = %s", gid)
-        try:
-            self._run(f"{command} PREPARED {quote(gid)}")
-        finally:
-            if not self.connection.closed:
-                self._run("SET ROLE NONE")
+        self._own_role = finish_prepared(self.connection.cursor(), command, gid, self._own_role)
 
     def open(self, epoch: int) -> None:
         table = table_of(epoch)
-        self._run(f"SELECT setval('raftlog.unprepared', 0); CREATE TABLE {table} (); GRANT SELECT ON {table} TO PUBLIC")
+        self._run(
+            f"SELECT setval('raftlog.unprepared', 0), setval('raftlog.open_epoch', {epoch}); "
+            f"CREATE TABLE IF NOT EXISTS {table} (); GRANT SELECT ON {table} TO PUBLIC"
+        )
 
     def is_open(self, epoch: int) -> bool:
         """Return whether transactions of this epoch can begin and commit."""
-        sql = "SELECT to_regclass(%s) IS NOT NULL AND NOT raftlog.is_unprepared_lost()"
-        return bool(self._run(sql, table_of(epoch)).fetchall()[0][0])
+        sql = f"SELECT to_regclass(%s) IS NOT NULL AND {_OPEN_EPOCH} = %s AND NOT raftlog.is_unprepared_lost()"
+        return bool(self._run(sql, table_of(epoch), epoch).fetchall()[0][0])
 
     def drain(self, seconds: float) -> bool:
         """Close the gate if all transactions end within this time. New ones wait. Returns whether it is closed."""
@@ -243,15 +255,44 @@ class Gate:
         return True
 
     def close(self) -> None:
-        """Close the gate now, and roll back all transactions, whether they are open or prepared."""
+        """Close the gate now, and roll back all transactions, whether they are open or prepared.
+
+        One that this role may not terminate keeps the table until a later call, but can no longer commit.
+        """
+        self._run("SELECT setval(oid, 0) FROM pg_class WHERE oid = to_regclass('raftlog.open_epoch')")
+        exempt: set[int] = set()
         while not self.drain(0.02):
-            self._run(f"{_END_SESSIONS} relation IN (SELECT oid {_GATES})")
-            for (gid,) in self._run(f"SELECT gid {_PREPARED}".replace("%%", "%")).fetchall():
+            has_terminated = self._terminate(f"relation IN (SELECT oid {_GATES})", exempt)
+            prepared = self._run(f"SELECT gid {_PREPARED}").fetchall()
+            for (gid,) in prepared:
                 self.roll_back(gid)
+            if not (has_terminated or prepared):
+                self.drain(0.02)  # the last holder may have ended by itself
+                return
 
     def end_advisory_locks(self) -> None:
         """End the sessions that hold one, because the next primary will grant it to others."""
-        self._run(f"{_END_SESSIONS} locktype = 'advisory' AND classid <> {LOCK_CLASS}")
+        self._terminate(f"locktype = 'advisory' AND classid <> {LOCK_CLASS}", set())
+
+    def _terminate(self, lock: str, exempt: set[int]) -> bool:
+        """End the holders of the locks that match a condition, and return whether there were any.
+
+        Those that this role may not terminate are added to `exempt`, and do not count.
+        """
+        holders = {pid for (pid,) in self._run(_HOLDERS + lock).fetchall()}
+        for pid in holders - exempt:
+            try:
+                self._run("SELECT pg_terminate_backend(%s)", pid)
+            except errors.InsufficientPrivilege as error:
+                exempt.add(pid)
+                logger.warning(
+                    "database process %d keeps its locks on this server, although the primary has changed: %s. To have "
+                    "such sessions ended, run `GRANT pg_signal_backend TO` the node's role",
+                    pid,
+                    reason := error.diag.message_primary,
+                    extra=log_fields("session_not_ended", about=f"process {pid}", reason=str(reason)),
+                )
+        return bool(holders - exempt)
 
     def abandoned(self, seconds: float) -> list[str]:
         """Return the prepared transactions whose session has ended, or that are older than this."""

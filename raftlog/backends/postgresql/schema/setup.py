@@ -59,7 +59,8 @@ GRANT USAGE ON SCHEMA raftlog TO PUBLIC;
 GRANT EXECUTE ON FUNCTION
     raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
     raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
-    raftlog.enter, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release
+    raftlog.enter, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
+    raftlog.require_open
 TO PUBLIC"""
 # Not the results of commands.
 _METADATA_GRANT: Final = """

@@ -1,0 +1,116 @@
+"""Cleans up after a commit that an exception has interrupted, so that its locks are released at once (rule: commit).
+
+A signal handler or gevent can raise between any two steps, also while a query is under way. Such an exception often
+enforces a time limit, so nothing here waits for long. What remains undone is left to the primary's node.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+import psycopg
+from psycopg import errors, generators
+from psycopg.pq import ExecStatus, TransactionStatus
+
+from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.locks.prepared import finish_prepared
+from raftlog.backends.postgresql.sessions import Session
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.exceptions import RaftlogError
+from raftlog.runtime import clock
+from raftlog.state_machine.transactions.write_set import FORMAT, Abort, WriteSet, encode_write_set
+
+ENTRY_TIME: Final = 0.25  # seconds in which an entry that has been sent is usually applied
+TIMEOUT: Final = 2.0  # seconds to wait for the server, and for the log
+
+
+def roll_back(session: Session, gid: str) -> bool:
+    """Roll back a transaction that has no entry, however far it has got. Returns False if it may still be prepared."""
+    with suppress(psycopg.Error), _limited(session):
+        if session.status is TransactionStatus.ACTIVE:
+            _cancel(session)
+            _fetch_results(session)
+        if session.status is not TransactionStatus.IDLE:
+            session.run("ROLLBACK")
+        elif not gid.endswith(gate.UNPREPARED):
+            with suppress(errors.UndefinedObject):  # PREPARE has failed, or the node was first
+                finish_prepared(session.cursor, "ROLLBACK", gid)
+        return True
+    return False
+
+
+def resolve(session: Session, gid: str, log: TransactionLog) -> None:
+    """End a transaction whose entry may or may not have been sent. If the entry is in the log, it still commits."""
+    if gid.endswith(gate.UNPREPARED):
+        _resolve_unprepared(session)
+    elif not _ends_soon(session, gid):
+        propose_abort(gid, log)
+
+
+def propose_abort(gid: str, log: TransactionLog) -> None:
+    """Have the log end a prepared transaction. Without a leader that takes long, so another thread waits for it."""
+    write_set = WriteSet(FORMAT, 0, 0, [], [Abort(gid)], [], [])
+
+    def propose() -> None:
+        with suppress(RaftlogError):
+            log.commit(write_set, encode_write_set(write_set), None, None)
+
+    thread = threading.Thread(target=propose, name="raftlog-abort", daemon=True)
+    with suppress(RuntimeError):  # the interpreter is exiting
+        thread.start()
+        thread.join(TIMEOUT)
+
+
+def _ends_soon(session: Session, gid: str) -> bool:
+    """Wait for the transaction's entry, because an epoch has room for only a few Abort entries."""
+    with suppress(psycopg.Error), _limited(session):
+        session.run(gate.awaiting_end(gid, ENTRY_TIME))
+        return True
+    return False
+
+
+def _resolve_unprepared(session: Session) -> None:
+    """It waits in the server for its entry. If it is cancelled and that entry follows, the node applies the rows."""
+    has_committed = session.status is TransactionStatus.IDLE
+    if session.status is TransactionStatus.ACTIVE:
+        with suppress(psycopg.Error), _limited(session):
+            has_committed = _fetch_results(session)
+    if not has_committed:  # the session's temporary tables and settings may not match the committed rows
+        session.connection.pgconn.finish()
+
+
+def fetch_pending(session: Session) -> None:
+    """Make a session usable again if the exception has left a query under way."""
+    if session.status is TransactionStatus.ACTIVE:
+        with suppress(psycopg.Error), _limited(session):
+            _fetch_results(session)
+
+
+def _fetch_results(session: Session) -> bool:
+    """Wait for the query that is under way, and return whether all of it has succeeded."""
+    results = session.connection.wait(generators.execute(session.connection.pgconn))
+    return all(result.status != ExecStatus.FATAL_ERROR for result in results)
+
+
+def _cancel(session: Session) -> None:
+    psycopg.Connection.cancel_safe(session.connection, timeout=TIMEOUT)
+
+
+@contextmanager
+def _limited(session: Session) -> Iterator[None]:
+    """Cancel a query that takes long, and close the session if the server does not respond."""
+    deadline = clock.monotonic() + TIMEOUT
+
+    def watch() -> None:
+        if clock.monotonic() > deadline:
+            raise psycopg.OperationalError(f"the server has not answered for {TIMEOUT:g} s")
+        _cancel(session)
+
+    before, session.connection.watch = session.connection.watch, watch
+    try:
+        yield
+    finally:
+        session.connection.watch = before
