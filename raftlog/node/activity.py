@@ -23,6 +23,7 @@ from raftlog.runtime.threads import SetStatus
 REPORT_REQUEST: Final = "report_waits"
 REPORT_TIMEOUT: Final = 0.5  # seconds
 NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
+COMMITTING: Final = "a transaction that is committing holds the lock"
 CURRENT_FOR: Final = 2.0  # seconds after a report in which its process is assumed to be still waiting
 RECENT_FOR: Final = 900.0  # seconds for which a wait that is over is listed
 MAX_RECENT: Final = 100
@@ -127,7 +128,11 @@ class ActivityMonitor(Component):
             if waits := [each for each, _ in self._current() if each.event and not each.reason]:
                 found = {(each.owner, each.id): cause for each, cause in zip(waits, self._explain(waits), strict=True)}
                 for each, causes in self._current():
-                    if (cause := found.get((each.owner, each.id))) and cause[1]:
+                    cause = found.get((each.owner, each.id))
+                    if cause is None or not cause[1]:
+                        continue
+                    # A holder can no longer be named once it has prepared its commit, so its name is kept.
+                    if cause[1] != COMMITTING or causes.get(each.id, (None, ""))[0] is not WaitEvent.LOCK:
                         causes[each.id] = cause
                 self.stopping.wait(REPORT_INTERVAL)
             set_status("waiting for a slow wait")
@@ -175,7 +180,7 @@ def _holders_for(wait: Activity, holders: list[Activity], blockers: dict[str, li
 
     if wait.event is WaitEvent.PRIMARY:
         known = {pid: described(each, "its transaction's locks") for each in holders for pid in each.subjects}
-        known["0"] = "a transaction that is committing holds the lock"  # a prepared transaction has no session
+        known["0"] = COMMITTING  # a prepared transaction has no session
         pids = [pid for own in wait.subjects for pid in blockers.get(own, ())]
         return [known.get(pid, f"the session with PID {pid} on the primary holds the lock") for pid in pids]
     return [

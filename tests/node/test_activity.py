@@ -1,0 +1,29 @@
+"""The node's explanation of a long wait."""
+
+from unittest.mock import MagicMock
+
+from raftlog.client.waits import Activity, ProcessReport, WaitEvent
+from raftlog.node.activity import COMMITTING, ActivityMonitor
+
+HOLDER = "GET /write/ (node b) has held its transaction's locks for 4.0 s"
+
+
+def cause_after(*explanations):
+    monitor = ActivityMonitor(MagicMock(), MagicMock(), "default")
+    monitor._delay = lambda: (None, "")
+    monitor._explain = MagicMock(side_effect=[[(WaitEvent.LOCK, each)] for each in explanations])
+    monitor.wait_for_work = MagicMock(side_effect=[*(True for _ in explanations), False])
+    monitor.stopping.set()
+    arguments = {"report": ProcessReport("shell", [Activity(WaitEvent.PRIMARY, "shell", 1.0, id=1)], {}, {}, {})}
+    monitor.receive(arguments)
+    monitor._main(lambda status: None)
+    return monitor.receive(arguments)[1][1]
+
+
+def test_the_holder_of_a_lock_is_still_named_once_it_commits():
+    assert cause_after(HOLDER, COMMITTING) == HOLDER
+
+
+def test_a_holder_that_was_never_seen_is_described():
+    assert cause_after(COMMITTING) == COMMITTING
+    assert cause_after(COMMITTING, HOLDER) == HOLDER
