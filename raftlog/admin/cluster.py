@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponseBase
 from raftlog.admin.pages import render, report_of_cluster
 from raftlog.cluster.picture import picture
 from raftlog.cluster.report import ClusterReport
-from raftlog.cluster.status import sentence, write_lock_sentence
+from raftlog.cluster.status import primary_sentence, sentence, write_lock_sentence
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -21,6 +21,7 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
     return {
         "report": report,
         "sentence": sentence(report),
+        "primary": primary_sentence(report),
         "write_lock": write_lock_sentence(report),
         "picture": picture(report),
         **colours(report),

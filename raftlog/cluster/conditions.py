@@ -203,6 +203,24 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     "apply_fails": Condition("{detail}", "It retries automatically.", reported_as=r"^apply: "),
     "problem": Condition("{detail}", reported_as=""),
+    # PostgreSQL's primary
+    "primary_fails": Condition(
+        "is the primary, but {detail}",
+        "Fix its database server. Another host takes over by itself if a majority can commit on its server; "
+        "this shows why none can:",
+        (f"{{node}}$ {_RAFT} check",),
+        is_up=True,
+    ),
+    "cannot_commit": Condition(
+        "cannot commit on the primary, {detail}",
+        "Check the network between them, that server's pg_hba.conf, and this host's credentials:",
+        (f"{{node}}$ {_RAFT} check",),
+    ),
+    "cannot_be_primary": Condition(
+        "may not be the primary, because {detail}",
+        "It becomes eligible by itself once a majority can commit on its database server.",
+        is_up=True,
+    ),
     # Warnings about nodes that are up
     "warning": Condition("{detail}", is_up=True),
     "behind": Condition("is {detail} entries behind", "It catches up automatically while it runs.", is_up=True),

@@ -28,6 +28,7 @@ def diagnose(report: ClusterReport, here: str) -> list[Found]:
     is_any_alive = any(condition["name"] in alive for condition in found)
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
+    found += _of_primary(report)
     # Encryption matters only if there is no other trouble.
     if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
         found.append(describe_condition("readable", detail=", ".join(addresses)))
@@ -85,6 +86,8 @@ def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Ca
             names.add(name)
         elif leader_id not in (None, row.node_id) and not (row.silent or row.runs):  # else that is the reason
             yield "cut_off", ""
+    if row.server_failure:
+        yield "cannot_be_primary", row.server_failure
     for warning in row.warnings or []:
         yield "warning", warning
     if (row.behind or 0) > FAR_BEHIND:
@@ -163,6 +166,22 @@ def merge_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
         return [each for each in found if each["name"] != "warning" or each["text"].partition(": ")[0] not in diverged]
     condition = describe_condition("all_diverged", member=report.leader_id or min(voters))
     return [condition, *(each for each in found if each["node_id"] not in diverged)]
+
+
+def _of_primary(report: ClusterReport) -> Iterator[Found]:
+    """Blame PostgreSQL's primary if no majority can commit on its server, and otherwise the hosts that cannot."""
+    if report.primary is None or report.leader_id is None:
+        return
+    primary = report.primary["node_id"]
+    failures = {row.node_id: row.commit_failure for row in report.members}
+    errors = {node_id: failure.text for node_id, failure in failures.items() if failure and failure.server == primary}
+    voters = [row.node_id for row in report.members if row.reachable and row.kind in ("voter", "leaving")]
+    if errors and len(set(voters) - set(errors)) <= report.voters // 2:
+        detail = f"{' and '.join(errors)} cannot commit on its server: {next(iter(errors.values()))}"
+        yield describe_condition("primary_fails", primary, detail=detail)
+        return
+    for node_id, error in errors.items():
+        yield describe_condition("cannot_commit", node_id, detail=f"{primary}: {error}")
 
 
 def _of_cluster(report: ClusterReport) -> Iterator[Found]:

@@ -39,6 +39,15 @@ class MemberStatus(Struct, kw_only=True):
     lag: int | None = None
 
 
+class CommitFailure(Struct):
+    """Why a host's applications cannot commit on the PostgreSQL server of the member `server`, which is the primary."""
+
+    server: str = ""
+    cause: str = ""  # docs/reference/metrics.md lists these
+    text: str = ""
+    others_can_commit: bool = False  # whether the leader has found a voter that can
+
+
 class NodeStatus(Struct, kw_only=True):
     """A node's response to the request "status"."""
 
@@ -84,6 +93,8 @@ class NodeStatus(Struct, kw_only=True):
     feature_version: int | None = None
     supported_feature_version: int | None = None
     primary: Section | None = None
+    commit_failure: CommitFailure | None = None
+    server_failure: str = ""  # why it has handed over the role of the primary, and may not have it again yet
     snapshots: Section | None = None
     scrub: Section | None = None
     vacuum: Section | None = None
@@ -109,6 +120,8 @@ class SelfReported(Struct, kw_only=True):
     problems: list[str] | None = None
     warnings: list[str] | None = None
     divergence: Section | None = None
+    commit_failure: CommitFailure | None = None
+    server_failure: str | None = None
     disk: dict[str, int] | None = None
     snapshots: Section | None = None
     scrub: Section | None = None

@@ -194,11 +194,17 @@ def summarize(
         row.up = row.reachable and row.node_id not in not_up
     report.voters_up = sum(row.up for row in rows if row.node_id in voters)
     report.majority = report.voters_up > len(voters) // 2
-    report.can_write = leader is not None and report.voters_answering > len(voters) // 2
-    is_healthy = leader is not None and report.majority
+    has_writer = leader is not None and not _failing_primary(report)
+    report.can_write = has_writer and report.voters_answering > len(voters) // 2
+    is_healthy = has_writer and report.majority
     report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
     report.health = health(report)
     return report
+
+
+def _failing_primary(report: ClusterReport) -> str:
+    """Return the primary if no majority can commit on its server, or else ""."""
+    return next((str(each["node_id"]) for each in report.conditions if each["name"] == "primary_fails"), "")
 
 
 def _row(
@@ -271,6 +277,8 @@ def health(report: ClusterReport) -> str:
     """Say in one sentence whether the cluster accepts writes and how many more failures it tolerates."""
     voters, up = report.voters, report.voters_up
     spare = up - (voters // 2 + 1)
+    if primary := _failing_primary(report):
+        return f"{up} of {voters} up, but no majority can commit on the primary, {primary}."
     if not up and report.can_write:
         return f"0 of {voters} up: fix the problems below."
     if spare < 0 and report.can_write:

@@ -101,12 +101,22 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
         yield GaugeMetricFamily("raftlog_feature_version", "The cluster's feature version, as applied here.", version)
         text = "The highest feature version that this node supports."
         yield GaugeMetricFamily("raftlog_supported_feature_version", text, status.supported_feature_version)
+    yield from _of_primary(status)
     if backup := status.last_backup:
         text = "Unix time of the newest backup in BACKUP_STORAGE, or 0 if none has been found."
         yield GaugeMetricFamily("raftlog_last_backup_timestamp_seconds", text, backup["made_at"])
     if expiry := status.certificate_expiry:
         text = "Unix time at which a certificate that this node has loaded expires."
         yield _gauges("raftlog_certificate_expiry_timestamp_seconds", text, ["certificate"], expiry)
+
+
+def _of_primary(status: NodeStatus) -> Iterator[Metric]:
+    if primary := status.primary:
+        text = "The member whose PostgreSQL server runs the transactions."
+        yield InfoMetricFamily("raftlog_primary", text, {"primary": primary["node_id"]})
+    if failure := status.commit_failure:
+        text = "1 while this host cannot commit on the primary."
+        yield _gauges("raftlog_commit_failure", text, ["primary", "cause"], {(failure.server, failure.cause): 1})
 
 
 def of_cluster(report: ClusterReport) -> Iterator[Metric]:

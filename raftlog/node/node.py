@@ -395,11 +395,21 @@ class Node:
     def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
         from raftlog.node.command_runner import CommandRunner  # these need psycopg
         from raftlog.node.primary import PrimaryKeeper
+        from raftlog.node.primary_probe import PrimaryProbe
+        from raftlog.node.primary_review import PrimaryReview
 
         self._keeper = PrimaryKeeper(self.settings, service, self._peers.ask)
         runner = CommandRunner(self.settings, service, self._keeper)
         machine.on_queued = self._keeper.on_change = runner.wake
         yield from (self._keeper, runner)
+        yield PrimaryProbe(self.settings, service, self._keeper, self._ask_member)
+        yield PrimaryReview(service, self._ask_member)
+
+    def _ask_member(self, node_id: str, name: str, arguments: dict[str, Any], timeout: float) -> Any:
+        """Send a request to a peer or, without a connection and a timeout, to one of this node's components."""
+        if node_id == self.settings.node_id:
+            return self.requests()[name](arguments)
+        return self._peers.ask(node_id, name, arguments, timeout)
 
     def _websockets(self, peer_id: str) -> PeerChannel:
         return self.peer_channel(

@@ -41,6 +41,8 @@ from raftlog.state_machine.transactions.write_set import (
 
 logger = logging.getLogger("raftlog.node")
 
+ADDRESS_REQUEST: Final = "published_address"
+
 INTERVAL: Final = 0.25  # seconds between checks
 SHORT_INTERVAL: Final = 0.01  # the same while a change of primary is under way
 DRAIN_TIME: Final = 2.0  # seconds for which new transactions wait while open ones finish
@@ -88,12 +90,19 @@ class PrimaryKeeper(Component):
             self.wake()
             clock.sleep(SHORT_INTERVAL)
 
+    @request(ADDRESS_REQUEST)
+    def _published_address(self, arguments: dict[str, Any]) -> str:
+        return self._address
+
     @request("drain_primary")
     def _drain(self, arguments: dict[str, Any]) -> bool:
-        """Let the open transactions finish, and admit no more. Returns False if some remain, and new ones may begin."""
+        """Let the open transactions finish, and admit no more. Returns False if some remain, and new ones may begin.
+
+        If a majority cannot commit here, one attempt must do, because those hosts cannot write until the next epoch.
+        """
         try:
             with self._connect() as connection:
-                return Gate(connection).drain(DRAIN_TIME)
+                return Gate(connection).drain(DRAIN_TIME) or bool(self._state.reasons_not_to_lead["commits_fail"])
         except psycopg.Error:
             return True
 

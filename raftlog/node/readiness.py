@@ -39,6 +39,14 @@ def obstacles_in(status: NodeStatus) -> list[Obstacle]:
     return [Obstacle("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status.problems]
 
 
+def _cannot_commit(status: NodeStatus) -> list[Obstacle]:
+    """If no host can commit, all stay in service, because they can still answer the requests that only read."""
+    failure = status.commit_failure
+    if failure is None or not failure.others_can_commit:
+        return []
+    return [Obstacle("cannot_commit", f"this host cannot commit on the primary, {failure.server}: {failure.text}")]
+
+
 class Readiness(Component):
     """The marker in the data directory decides whether the host is drained, so that it stays so during a restart."""
 
@@ -75,7 +83,7 @@ class Readiness(Component):
             return [Obstacle("drained", "this host is drained")]
         if self._node_id not in status.members:
             return [Obstacle("not_a_member", "this node is not a member of a cluster yet")]
-        return obstacles_in(status) or self._try_fresh_read() or self._try_database()
+        return obstacles_in(status) or _cannot_commit(status) or self._try_fresh_read() or self._try_database()
 
     def _try_fresh_read(self) -> list[Obstacle]:
         refusal: Future[str] = Future()

@@ -27,7 +27,7 @@ from raftlog.storage.interface import LogStore
 
 logger = logging.getLogger("raftlog.consensus")
 
-Impairment = Literal["damaged", "database_unavailable", "busy", "drained"]
+Impairment = Literal["damaged", "database_unavailable", "commits_fail", "busy", "drained"]
 
 
 class LogWriter:
@@ -54,7 +54,8 @@ class LogWriter:
         self.log_write_began_at = inf
         self.disk_stalled = ""
         # Why another voter should lead if it can, or "" for each cause: the scrubber has found damage, the database
-        # server is down, long work delays apply, or the host is out of service. Changes: prefer_other_leader().
+        # server is down, a majority cannot commit on it, long work delays apply, or the host is out of service.
+        # Changes: prefer_other_leader().
         self.reasons_not_to_lead: dict[Impairment, str] = dict.fromkeys(get_args(Impairment), "")
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
         self.arrivals: dict[str, float] = {}

@@ -97,6 +97,42 @@ def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_h
     check("promtool", "test", "rules", tmp_path / "test.yml")
 
 
+@pytest.mark.long("deployment")
+def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
+    (tmp_path / "alerts.yml").write_text(render()["my-shop-alerts.yml"])
+    failure = {"job": "shop", "instance": "b:8100", "primary": "a", "cause": "disk_full"}
+    condition = {"job": "shop", "instance": "b:8100", "condition": "cannot_be_primary", "peer": "a"}
+    expected = {
+        "RaftlogCannotCommit": (
+            failure | {"severity": "critical"},
+            "b:8100 cannot commit on the primary, a (disk_full). Run `raft status`.",
+        ),
+        "RaftlogPrimaryAbandoned": (
+            {"job": "shop", "peer": "a", "severity": "warning"},
+            "The primary has moved away from a, because commits on its server fail. Run `raft status`.",
+        ),
+    }
+
+    def series(name, labels):
+        selector = ",".join(f'{label}="{value}"' for label, value in labels.items())
+        return {"series": f"{name}{{{selector}}}", "values": "1x10"}
+
+    test = {
+        "interval": "1m",
+        "input_series": [series("raftlog_commit_failure", failure), series("raftlog_condition", condition)],
+        "alert_rule_test": [
+            {
+                "eval_time": "5m",
+                "alertname": name,
+                "exp_alerts": [{"exp_labels": labels, "exp_annotations": {"summary": summary}}],
+            }
+            for name, (labels, summary) in expected.items()
+        ],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [test]}))
+    check("promtool", "test", "rules", tmp_path / "test.yml")
+
+
 def test_the_balancer_probes_each_node_and_asks_the_web_server_for_an_allowed_host(render):
     text = render()["haproxy.cfg"]
     assert "http-check connect port 18003\n" in text

@@ -12,12 +12,14 @@ DATABASE = "shop"
 class PostgresqlCluster(HostCluster):
     """Each host has the attribute `server`. The servers run from the start, and the nodes after start()."""
 
+    server_class = PostgresqlServer
+
     def __init__(self, count, directory, *, settings_module="tests.processes.own_server_settings", **options):
         super().__init__(count, directory, settings_module=settings_module, **options)
         self._servers = ExitStack()
         for host in self:
             host.directory.mkdir(parents=True, exist_ok=True)
-            host.server = self._servers.enter_context(PostgresqlServer(host.directory / "postgresql.log"))
+            host.server = self._servers.enter_context(self.server_class(host.directory / "postgresql.log"))
             host.environment["TEST_POSTGRESQL"] = json.dumps(host.server.create_database(DATABASE))
 
     def close(self):

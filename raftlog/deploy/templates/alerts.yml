@@ -13,6 +13,16 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations: {summary: "The cluster has no leader, so queries fail. Run `raft status`."}
+      - alert: RaftlogCannotCommit
+        expr: raftlog_commit_failure == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} cannot commit on the primary, {{ $labels.primary }} ({{ $labels.cause }}). Run `raft status`."}
+      - alert: RaftlogPrimaryAbandoned
+        expr: max by (job, peer) (raftlog_condition{condition="cannot_be_primary"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "The primary has moved away from {{ $labels.peer }}, because commits on its server fail. Run `raft status`."}
       - alert: RaftlogVoterDown
         expr: max by (job) (raftlog_voters_up) < max by (job) (raftlog_voters)
         for: 2m

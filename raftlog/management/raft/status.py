@@ -7,7 +7,8 @@ A voter is up if it responds, is in contact with the leader and reports no probl
 not. Problems are listed below the table, with the commands that fix them and the host to run each on. The admin's
 Cluster page shows the same information, and --json includes it as "conditions".
 
-On PostgreSQL, a line names the primary, whose server runs all transactions ("primary" in --json).
+On PostgreSQL, a line names the primary, whose server runs all transactions ("primary" in --json). Each node
+keeps checking that it can commit there, and reports it if it cannot.
 
 With BACKUP_STORAGE or wss://, the newest backup and the first certificate to expire are shown too ("last_backup" and
 "first_expiry" in --json, with Unix times).
@@ -33,7 +34,7 @@ examples:
 
 exit codes:
   0  there is a leader, and a majority of the voters is up
-  1  there is no leader or no majority
+  1  there is no leader or no majority, or no majority can commit on PostgreSQL's primary
   2  no member responds
 """
 

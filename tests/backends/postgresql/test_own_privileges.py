@@ -59,6 +59,7 @@ def test_other_roles_have_only_the_privileges_that_a_transaction_needs(cluster):
         "await_release",
         "enter",
         "mark",
+        "probe",
         "require_open",
         "schema_version",
         "transaction_effects",

@@ -14,6 +14,7 @@ from typing import Final
 
 import psycopg
 
+from raftlog.backends.postgresql import probe
 from raftlog.backends.postgresql.capture import effects, notifications, sequences, triggers
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
 from raftlog.backends.postgresql.locks import gate
@@ -60,7 +61,7 @@ GRANT EXECUTE ON FUNCTION
     raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
     raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
     raftlog.enter, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
-    raftlog.require_open
+    raftlog.require_open, raftlog.probe
 TO PUBLIC"""
 # Not the results of commands.
 _METADATA_GRANT: Final = """
@@ -114,6 +115,7 @@ def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
     statements = (
         *triggers.FUNCTIONS,
         *gate.objects(schema),
+        *probe.objects(schema),
         *sequences.FUNCTIONS,
         *effects.FUNCTIONS,
         *catalog_changes.FUNCTIONS,
