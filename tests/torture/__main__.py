@@ -33,7 +33,9 @@ workloads:
 
 --engine postgresql: the workload orm at READ COMMITTED, with select_for_update() and advisory locks, and with a
 PostgreSQL server for each node, which is killed and paused too. No advisory lock may have two holders whose connections
-both work. It uses proxies as network, which do not cut the connections to the servers.
+both work. It uses proxies as network, which do not cut the connections to the servers. Every few minutes, the primary's
+server keeps running but cannot commit. The other hosts must then write on a new primary within 15 s or, if all servers
+share the fault, leadership may move at most twice a minute. Filling a server's disk needs root.
 
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).

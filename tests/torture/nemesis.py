@@ -19,10 +19,11 @@ from tests.torture.disks import Disks
 from tests.torture.machines import Machines
 from tests.torture.network import Network
 from tests.torture.proxy import Pair
-from tests.torture.schedule import BY_NAME, Fault
+from tests.torture.schedule import BY_NAME, SICK_PRIMARY_KINDS, Fault
 
 if TYPE_CHECKING:
     from tests.postgresql_server import PostgresqlServer
+    from tests.torture.sick_primaries import SickPrimaries
 
 # Faults that come and go: the shortest and longest seconds between two changes.
 TURNING: Final = {
@@ -70,6 +71,7 @@ class Nemesis:
         clients: Clients,
         seed: int,
         servers: Mapping[str, PostgresqlServer] = {},
+        sick_primaries: SickPrimaries | None = None,
     ) -> None:
         self._rng = random.Random(f"nemesis/{seed}")
         self._cluster = cluster
@@ -78,6 +80,7 @@ class Nemesis:
         self._machines = machines
         self._clients = clients
         self._servers = servers
+        self._sick_primaries = sick_primaries
         self._names = list(cluster.nodes)
         self._minority = (len(self._names) - 1) // 2
         self.strikes: list[Strike] = []  # all of the run
@@ -120,6 +123,8 @@ class Nemesis:
         """The name of the group of faults that end in the same way."""
         if kind == "pause_holder":
             return "pause_client"
+        if BY_NAME[kind] in SICK_PRIMARY_KINDS:
+            return "sick_primary"
         if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot"):
             return kind
         if kind.startswith("server_"):
@@ -188,6 +193,11 @@ class Nemesis:
 
     def _start_server_paused(self, strike: Strike, rng: random.Random) -> None:
         self._servers[strike.victims[0]].pause()
+
+    def _start_sick_primary(self, strike: Strike, rng: random.Random) -> None:
+        assert self._sick_primaries is not None
+        strike.victims = self._sick_primaries.start(strike.kind, rng)
+        strike.ends_at += clock.monotonic() - strike.started_at
 
     def _start_disk_full(self, strike: Strike, rng: random.Random) -> None:
         self._disks.fill(strike.victims[0], also_reserved=rng.random() < 0.5)
@@ -266,6 +276,8 @@ class Nemesis:
                 self._heal(strike)
             elif strike.switches_at <= now:
                 self._switch(strike, now)
+            elif self._sick_primaries is not None and self._family(strike.kind) == "sick_primary":
+                self._sick_primaries.poll()
 
     def _switch(self, strike: Strike, now: float) -> None:
         """Switch a fault that comes and goes on or off."""
@@ -300,6 +312,9 @@ class Nemesis:
         family = self._family(strike.kind)
         if family == "cut":
             self._cut()
+            return
+        if family == "sick_primary" and self._sick_primaries is not None:
+            self._sick_primaries.end()
             return
         for name in strike.victims:
             if self._has(name, family):

@@ -12,10 +12,13 @@ from raftlog.runtime import clock
 from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.testing.processes import ProcessCluster
 from tests.backends.postgresql import Replica, connect
-from tests.postgresql_server import PostgresqlServer
+from tests.server_faults import FaultyServer
+from tests.torture import sick_primaries
+from tests.torture.nemesis import Strike
 from tests.torture.options import Options
 from tests.torture.recorded import Orm
-from tests.torture.schedule import COMMON, SERVER_KINDS
+from tests.torture.report import Report
+from tests.torture.schedule import COMMON, SERVER_KINDS, SICK_PRIMARY_KINDS
 from tests.torture.verify import STABLE_WITHIN
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
@@ -25,20 +28,31 @@ class OrmOnPostgresql(Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
     # A copy of a node's directory would not include its database.
-    kinds = (*(name for name in COMMON if name not in ("older_disk", "clone")), *(kind.name for kind in SERVER_KINDS))
+    kinds = (
+        *(name for name in COMMON if name not in ("older_disk", "clone")),
+        *(kind.name for kind in SERVER_KINDS),
+        *(kind.name for kind in SICK_PRIMARY_KINDS if sick_primaries.is_possible(kind.name)),
+    )
     mutations = ()
     client_module = "tests.torture.postgresql_client"
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)
         self._settings: dict[str, dict[str, Any]] = {}  # by node
+        self.sick_primaries: sick_primaries.SickPrimaries = sick_primaries.SickPrimaries(cluster, self.servers)
 
     def before_start(self) -> None:
         for node in self.cluster:
             log_file = self.cluster.directory / f"postgresql-{node.node_id}.log"
-            server = self.servers[node.node_id] = PostgresqlServer(log_file)
+            server = self.servers[node.node_id] = FaultyServer(log_file)
             settings = self._settings[node.node_id] = server.create_database("torture")
             node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
+
+    def judge(self, report: Report, databases: dict[str, Path], strikes: list[Strike]) -> list[str]:
+        violations = super().judge(report, databases, strikes)
+        checked, report.sick_primaries = sick_primaries.judge(self.sick_primaries.episodes, self.records.calls)
+        report.checked["a sick primary is replaced"] = dict(checked.counts)
+        return violations + checked.problems("a sick primary is replaced, without flapping")
 
     def databases(self) -> dict[str, Path]:
         """Copy the rows to SQLite files, which the checks read and which remain after a violation."""

@@ -65,6 +65,7 @@ class Report(msgspec.Struct):
     checked: dict[str, dict[str, int]] = {}  # promise -> how many cases of each kind were checked
     figures: dict[str, int] = {}  # of the other workloads, in place of the counts of calls
     windows: list[Window] = []
+    sick_primaries: list[str] = []  # what followed each of those faults
     recoveries: list[float] = []  # seconds from the end of a round's faults to the next acknowledged command
     violations: list[str] = []
     counterexample_html: str = ""
@@ -137,7 +138,7 @@ class Report(msgspec.Struct):
                 f"recovery after a round of faults (nodes still starting included): "
                 f"median {middle:.2f} s, longest {ordered[-1]:.2f} s"
             )
-        return [*lines, ""]
+        return [*lines, *self.sick_primaries, ""]
 
     def _calls_checked(self) -> list[str]:
         if self.workload == "orm":

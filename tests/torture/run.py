@@ -114,7 +114,9 @@ class _Run:
         self._machines = Machines(self._cluster, directory)
         self._workload = workload(self._cluster, options)
         clients, servers = self._workload.clients, self._workload.servers
-        self._nemesis = Nemesis(self._cluster, network, disks, self._machines, clients, options.seed, servers)
+        self._nemesis = Nemesis(
+            self._cluster, network, disks, self._machines, clients, options.seed, servers, self._workload.sick_primaries
+        )
         self._report = Report(
             command=options.command,
             seed=options.seed,

@@ -6,6 +6,8 @@ come first, and "the leader" is the leader of that moment. Real processes make e
 
 from __future__ import annotations
 
+import itertools
+import math
 import random
 from dataclasses import dataclass
 from typing import Final
@@ -79,7 +81,18 @@ SERVER_KINDS: Final = (
     Kind("server_paused", 1, "SIGSTOP of a host's PostgreSQL server, then SIGCONT"),
     Kind("server_paused_leader", 1, "SIGSTOP of the leader's PostgreSQL server, then SIGCONT", at_leader=True),
 )
-BY_NAME: Final = {kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS, *SERVER_KINDS)}
+# It has these too. Each comes alone, and lasts as long as it may.
+SICK_PRIMARY_KINDS: Final = (
+    Kind("primary_unreachable", -2, "the primary's server refuses the other hosts", longest=20.0),
+    Kind("primary_disk_full", -2, "the disk with the primary's tables is full", longest=20.0),
+    Kind("primary_no_connections", -2, "another program has all connections of the primary", longest=20.0),
+    Kind("primary_no_prepared", -2, "another program has all prepared transactions of the primary", longest=20.0),
+    Kind("all_servers_sick", -2, "all servers have one of those four faults", longest=60.0),
+    Kind("every_primary_sick", -2, "whichever server is the primary has no prepared transactions left", longest=60.0),
+)
+# Seconds between two of them. Sooner than that, raftlog would take them for one fault that follows the primary.
+SICK_PRIMARY_SPACING: Final = 90.0
+BY_NAME: Final = {kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS, *SERVER_KINDS, *SICK_PRIMARY_KINDS)}
 COMMON: Final = tuple(kind.name for kind in KINDS)
 
 
@@ -103,14 +116,21 @@ class Round:
 
 
 class Schedule:
-    """An endless iterator of rounds. Every kind of fault comes once before any comes a second time."""
+    """An endless iterator of rounds. Every kind of fault comes once before any comes a second time.
+
+    The sick primaries take their own turns, between the others.
+    """
 
     def __init__(self, seed: int, nodes: int, kinds: tuple[str, ...] = COMMON, lasts: float = 0.0) -> None:
         """With `lasts`, every fault lasts so many seconds."""
         self._lasts = lasts
         self._rng = random.Random(f"torture/{seed}/{nodes}")
         self._minority = (nodes - 1) // 2
-        self._kinds = kinds
+        sick_primaries = [name for name in kinds if BY_NAME[name] in SICK_PRIMARY_KINDS]
+        self._kinds = tuple(name for name in kinds if name not in sick_primaries)
+        self._sick_primaries = itertools.cycle(sick_primaries)
+        # The least number of seconds that must pass before the next of those.
+        self._sick_primary_in = math.inf if not sick_primaries else SICK_PRIMARY_SPACING if self._kinds else 0.0
         # The kinds that have not come since the last shuffle.
         self._deck: list[str] = []
         self._number = 0  # of the newest round
@@ -119,8 +139,21 @@ class Schedule:
         return self
 
     def __next__(self) -> Round:
-        rng = self._rng
         self._number += 1
+        if self._sick_primary_in <= 0 or not self._kinds:
+            return self._round_of_sick_primary()
+        round = self._usual_round()
+        self._sick_primary_in -= max(fault.starts + fault.lasts for fault in round.faults) + round.quiet_period
+        return round
+
+    def _round_of_sick_primary(self) -> Round:
+        kind = BY_NAME[next(self._sick_primaries)]
+        fault = Fault(kind.name, max(0.0, self._sick_primary_in), kind.longest, self._rng.randrange(1 << 30))
+        self._sick_primary_in = SICK_PRIMARY_SPACING
+        return Round(self._number, (fault,), 0.0)
+
+    def _usual_round(self) -> Round:
+        rng = self._rng
         faults = [self._fault(self._next_kind())]
         left = self._minority - self._cost(faults[0].kind)
         for _ in range(rng.choice((0, 0, 1, 1, 2))):

@@ -16,6 +16,7 @@ from tests.torture.worker_threads import ACKNOWLEDGED
 
 if TYPE_CHECKING:
     from tests.postgresql_server import PostgresqlServer
+    from tests.torture.sick_primaries import SickPrimaries
 
 SETUP_TIMEOUT: Final = 120.0  # seconds
 
@@ -34,6 +35,7 @@ class Workload(ABC):
         self.directory = cluster.directory / "clients"
         self.clients = Clients(self.directory, self.count_clients(), self.launch)  # faults may strike these
         self.servers: dict[str, PostgresqlServer] = {}  # and these, by node
+        self.sick_primaries: SickPrimaries | None = None  # causes the faults of servers that keep running
         for node in cluster:
             if options.mutation in MUTATIONS:
                 node.environment["RAFTLOG_TORTURE_MUTATION"] = options.mutation
