@@ -144,13 +144,14 @@ class ClientSession:
 
         Raises Overloaded and whatever Proposer.propose() raises, in which case nothing was proposed.
         """
-        with self._lock:
-            sequence = reserved or self._take_sequence()
-            pending = self._waiting[sequence] = Pending(self, sequence)
-            below = self._acknowledged_below()
-            if kind != FILE:  # which does not keep the session from expiring
-                self.used_at = clock.monotonic()
-        try:
+        sequence = reserved
+        try:  # a signal handler may raise too, and a number that stayed in use would stop the window
+            with self._lock:
+                sequence = reserved or self._take_sequence()
+                pending = self._waiting[sequence] = Pending(self, sequence)
+                below = self._acknowledged_below()
+                if kind != FILE:  # which does not keep the session from expiring
+                    self.used_at = clock.monotonic()
             self.proposer.propose([client_payload(kind, self.session_id, sequence, below, body)], timeout, self._done)
         except BaseException:
             self.forget(sequence)

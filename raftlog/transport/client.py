@@ -110,8 +110,8 @@ class NodeClient:
         self._sender: threading.Thread | None = None  # of the newest connection
         self._outgoing: list[ClientMessage] = []  # not sent yet, in order
         self._something_to_send = threading.Condition(self._lock)
-        # True while a thread is sending. Only one thread sends at a time.
-        self._sending = False
+        # The ID of the thread that is sending, or 0. Only one thread sends at a time.
+        self._sending = 0
         # Request id -> the proposal or request that is waiting for the node.
         self._proposals: dict[int, Proposal] = {}
         self._requests: dict[int, PendingRequest] = {}
@@ -261,6 +261,14 @@ class NodeClient:
 
     def _submit(self, message: ClientMessage, caller: Proposal | PendingRequest) -> None:
         """Send `message` now, or once the reader has reconnected. Raises NodeUnavailable or Overloaded."""
+        try:
+            self._register_and_send(message, caller)
+        except BaseException:  # a signal handler may raise at any step, and no other thread would ever send again
+            if self._sending == threading.get_ident():
+                self._stop_sending(self._connection)
+            raise
+
+    def _register_and_send(self, message: ClientMessage, caller: Proposal | PendingRequest) -> None:
         waits = isinstance(caller, Proposal) or caller.message is not None
         while True:
             is_down = (self._connection is None or self._closed) and not self._connect(waits=waits)
@@ -290,7 +298,7 @@ class NodeClient:
         if len(self._proposals) + len(self._requests) > 1 or threading.current_thread() is self._reader:
             self._something_to_send.notify()
             return False
-        self._sending = True
+        self._sending = threading.get_ident()
         return True
 
     def _send_waiting(self) -> None:
@@ -299,7 +307,7 @@ class NodeClient:
             with self._lock:
                 connection = self._connection
                 if not self._outgoing or connection is None:
-                    self._sending = False
+                    self._sending = 0
                     return
                 messages, self._outgoing = self._outgoing, []
                 for message in messages:
@@ -308,12 +316,17 @@ class NodeClient:
             try:
                 connection.send(messages)
             except BaseException as error:  # a signal handler may also raise, after part of a frame was sent
-                connection.close()  # the reader notices, and reconnects
-                with self._lock:
-                    self._sending = False
+                self._stop_sending(connection)
                 if isinstance(error, OSError | TransportError):
                     return
                 raise
+
+    def _stop_sending(self, connection: Connection[ClientMessage] | None) -> None:
+        """Give up after an exception. The reader notices, reconnects, and sends everything again."""
+        if connection is not None:
+            connection.close()
+        with self._lock:
+            self._sending = 0
 
     def _sender_main(self, connection: Connection[ClientMessage]) -> None:
         """Body of the sender thread. Each connection has one."""
@@ -323,7 +336,7 @@ class NodeClient:
                     self._something_to_send.wait()
                 if self._connection is not connection or self._closed:
                     return
-                self._sending = True
+                self._sending = threading.get_ident()
             self._send_waiting()
 
     # Connecting
@@ -466,7 +479,7 @@ class NodeClient:
             unsent = [each for each in self._outgoing if type(each) is Request and each.request_id not in again]
             self._outgoing = [proposal.again(request_id, now) for request_id, proposal in self._proposals.items()]
             self._outgoing += [*unsent, *again.values()]
-            self._sending = False
+            self._sending = 0
             self._use(connection)
             self._something_to_send.notify()
 

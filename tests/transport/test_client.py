@@ -244,11 +244,13 @@ def test_a_node_that_is_stopped_leaves_the_outcome_unknown(start_echo_node: Call
     client.close()
 
 
-def test_the_client_continues_after_a_signal_has_interrupted_a_send(echo_node: EchoNode) -> None:
+@pytest.mark.parametrize("has_begun", [True, False], ids=["while it sends", "just before"])
+def test_the_client_continues_after_a_signal_has_interrupted_a_send(echo_node: EchoNode, has_begun: bool) -> None:
     """Ctrl-C or Celery's soft time limit raises in the caller's thread, which may be sending."""
     client = client_of(echo_node)
     client._connect()
-    with patch.object(client._connection, "send", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
+    step = (client._connection, "send") if has_begun else (client, "_send_waiting")
+    with patch.object(*step, side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
         client.propose([proposal(1)], 5.0, Outcomes())
     outcomes = Outcomes()
     client.propose([proposal(2)], 5.0, outcomes)
