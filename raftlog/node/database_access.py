@@ -20,6 +20,7 @@ from django.db import connections
 from raftlog.cluster.ask import ask, in_parallel
 from raftlog.cluster.reach import MAX_TIMEOUT
 from raftlog.conf import Settings, SettingsError, parse_address
+from raftlog.node import connection_limits
 
 DESCRIBE: Final = "describe_database_server"
 TRY: Final = "try_database_servers"
@@ -28,10 +29,10 @@ Found = dict[str, Any]  # the result of describe(), or of one connection of try_
 Attempts = dict[str, dict[str, Found]]  # the member whose server it is -> the member that connected -> the result
 
 _SETTINGS: Final = ("listen_addresses", "max_connections", "max_prepared_transactions", "ssl")
-_COLUMNS: Final = ("identity", "database", "role", *_SETTINGS)
+_COLUMNS: Final = ("identity", "database", "role", *_SETTINGS, *connection_limits.COLUMNS)
 _IDENTITY: Final = "extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_database()"
 _QUERY: Final = f"SELECT {_IDENTITY}, current_database(), session_user, " + ", ".join(
-    f"current_setting('{name}')" for name in _SETTINGS
+    [*(f"current_setting('{name}')" for name in _SETTINGS), *(f"({sql})" for sql in connection_limits.COLUMNS.values())]
 )
 
 

@@ -30,10 +30,10 @@ def check(host):
     return [(row["what"][-1], row["result"], row["detail"]) for row in rows], found["missing_lines"]
 
 
-def deploy(host):
+def deploy(host, *more):
     """Return the steps that `raft deploy` prints."""
     options = ["--name=shop", "--user=daemon", "--env=TEST_POSTGRESQL", f"--output={host.directory / 'deploy'}"]
-    return json.loads(host.manage("raft", "deploy", "--json", *options))["steps"]
+    return json.loads(host.manage("raft", "deploy", "--json", *options, *more))["steps"]
 
 
 def set_option(host, name, value):
@@ -52,6 +52,13 @@ def assert_problems_of_the_role_are_reported(host):
         admin.execute("ALTER ROLE clerk SET track_counts = off")
         assert "Set it to on in postgresql.conf" in run(host, "check", "--json").stdout
         admin.execute("ALTER ROLE clerk RESET track_counts")
+
+
+def assert_connections_are_counted(host):
+    rows = json.loads(run(host, "check", "--json", "--timeout=10", "--processes=10", "--threads=5").stdout)["checks"]
+    rows = [row for row in rows if row["what"].startswith("connections to ")]
+    assert [(row["what"][-1], row["result"]) for row in rows] == [("a", "warning"), ("b", "warning")]
+    assert "(100 for the applications of all hosts + 14 for the nodes + 3 reserved" in rows[0]["detail"]
 
 
 def test_the_printed_lines_make_a_server_usable(tmp_path):
@@ -93,6 +100,7 @@ def test_the_printed_lines_make_a_server_usable(tmp_path):
         assert check(a) == ([("a", "ok", "reached from b"), ("b", "ok", "reached from a")], {})
 
         assert_problems_of_the_role_are_reported(b)
+        assert_connections_are_counted(a)
 
         set_option(a, "PUBLISHED_CONNECTION", f"host=127.0.0.1 port={b.server.port}")
         assert "leads to another database" in check(a)[0][0][2]
@@ -117,10 +125,11 @@ def test_unencrypted_connections_are_a_warning_if_the_nodes_use_tls(tmp_path):
         assert ([row[:2] for row in rows], missing) == ([("a", "ok"), ("a", "warning"), ("b", "ok")], {})
         assert rows[1][2].startswith("unencrypted from b, although the nodes use wss://")
 
-        steps = deploy(a)
+        steps = deploy(a, "--workers=59")
+        assert steps["In this host's postgresql.conf"][1].startswith("max_connections = 137 ")
         assert steps["In this host's pg_hba.conf"] == ['hostssl "shop" "postgres" 127.0.0.1/32 scram-sha-256  # b']
         names = [line.split()[0] for line in steps["In this host's postgresql.conf"]]
-        assert names == ["listen_addresses", "max_prepared_transactions", "ssl"]
+        assert names == ["listen_addresses", "max_connections", "max_prepared_transactions", "ssl"]
         for unit in ("node", "web"):
             assert " postgresql.service\n" in (a.directory / f"deploy/shop-{unit}.service").read_text()
 

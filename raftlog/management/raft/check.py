@@ -8,6 +8,9 @@ such as files beside the database and local caches.
 With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
 that a server's postgresql.conf and pg_hba.conf lack are printed below the table.
 
+The primary's server has a session for each connection of every host. To check that max_connections is enough for your
+busiest moment, pass --processes and --threads. Otherwise only the connections that are open now are counted.
+
 exit codes:
   0  all checks passed
   1  a check failed; the table explains how to fix it
@@ -34,7 +37,7 @@ from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
-from raftlog.node import database_access
+from raftlog.node import connection_limits, database_access
 from raftlog.snapshots.unreplicated import querying, refuse_unreplicated
 from raftlog.state_machine.port import port_of
 
@@ -44,6 +47,8 @@ _LACKS_PRIVILEGE = "SELECT quote_ident(user) WHERE NOT has_parameter_privilege('
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each peer (default: 2)")
+    parser.add_argument("--processes", type=int, default=1, help="of one host that use the database (default: 1)")
+    parser.add_argument("--threads", type=int, default=1, help="of one such process (default: 1)")
 
 
 def run(options: dict[str, Any], output: Output) -> int:
@@ -54,7 +59,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         rows += [directory_row(settings), database_row(settings), *postgresql_rows(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
-        server_rows, missing = check_servers(settings, options["timeout"])
+        server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
         rows += server_rows
     output.show(table(["what", "result", "detail"], rows))
     for node_id, files in missing.items():
@@ -167,7 +172,7 @@ def peer_rows(settings: Settings, ask: Callable[[str], NodeStatus]) -> list[Row]
     return rows
 
 
-def check_servers(settings: Settings, timeout: float) -> tuple[list[Row], MissingLines]:
+def check_servers(settings: Settings, timeout: float, processes: int, threads: int) -> tuple[list[Row], MissingLines]:
     """Test each member's PostgreSQL server from each other host."""
     logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
     members = {**(logged or settings.members), settings.node_id: settings.address}
@@ -176,6 +181,9 @@ def check_servers(settings: Settings, timeout: float) -> tuple[list[Row], Missin
     servers, attempts = database_access.survey(settings, members, timeout)
     rows: list[Row] = []
     missing: MissingLines = {}
+    planned = connection_limits.per_host(settings.database, processes, threads)
+    seen = {name: connection_limits.observed(server) for name, server in servers.items() if not server["error"]}
+    applications = sum(max(planned, seen.get(name, 0)) for name in members)
     for node_id in sorted(members):
         what, server = f"PostgreSQL on {node_id}", servers.get(node_id)
         if server is None or server["error"]:
@@ -185,7 +193,15 @@ def check_servers(settings: Settings, timeout: float) -> tuple[list[Row], Missin
         if lines := database_access.missing_lines(settings, clients, server, attempts[node_id]):
             missing[node_id] = lines
         rows += [(what, *each) for each in server_results(settings, sorted(clients), server, attempts[node_id])]
+        rows += [(f"connections to {node_id}", *each) for each in limit_results(server, applications, len(members))]
     return rows, missing
+
+
+def limit_results(server: dict[str, Any], applications: int, members: int) -> Iterator[tuple[str, str]]:
+    """A limit that is too low is only a warning, because all connections may never be open at once."""
+    for limit in connection_limits.limits(server, applications, members):
+        found = f"{limit.name} is {limit.value}, and as the primary it needs {limit.required} ({limit.formula})"
+        yield (OK, found) if limit.value >= limit.required else (WARNING, f"{found}. {limit.remedy}.")
 
 
 def server_results(

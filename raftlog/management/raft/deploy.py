@@ -34,7 +34,7 @@ from raftlog.deploy.files import render_files
 from raftlog.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
-from raftlog.node import database_access
+from raftlog.node import connection_limits, database_access
 from raftlog.storage.access import own_as_directory
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
@@ -72,7 +72,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     choices.output.mkdir(parents=True, exist_ok=True)
     for path, text in paths.items():
         _write(path, text)
-    steps = _postgresql_steps(settings, settings.members | logged, choices.user) | _steps(planned, choices)
+    steps = _postgresql_steps(settings, settings.members | logged, choices) | _steps(planned, choices)
     notes = list(_notes(settings, planned))
     output.result({"files": list(paths), "steps": steps, "notes": notes})
     output.line(f"Wrote {', '.join(files)} to {choices.output}", style="green")
@@ -118,7 +118,7 @@ def _write(path: Path, text: str) -> None:
         file.write(text)
 
 
-def _postgresql_steps(settings: Settings, members: Mapping[str, str], user: str) -> dict[str, list[str]]:
+def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: Choices) -> dict[str, list[str]]:
     """Assume PostgreSQL's default configuration, because the server may not be running yet."""
     if not database_access.is_needed(settings, {**members, settings.node_id: settings.address}):
         return {}
@@ -128,11 +128,16 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], user: str)
 
     published = conninfo_to_dict(published_address(settings.database))
     host, database = published["host"], str(published.get("dbname", "DATABASE"))
-    role = connections[settings.database].settings_dict["USER"] or user
+    role = connections[settings.database].settings_dict["USER"] or choices.user
+    hosts, processes = len({*members, settings.node_id}), choices.workers + 1  # `raft run` serves the site too
+    applications = hosts * connection_limits.per_host(settings.database, processes, threads=1)
+    needed = connection_limits.required(applications, hosts) + connection_limits.DEFAULT_RESERVED
+    max_connections = max(needed, connection_limits.DEFAULT_MAX_CONNECTIONS)
     return {
         "In this host's postgresql.conf": [
             f"listen_addresses = 'localhost,{host}'",
-            "max_prepared_transactions = 100  # the same as max_connections",
+            f"max_connections = {max_connections}  # the web servers need {needed}; add threads and task workers",
+            f"max_prepared_transactions = {max_connections}  # the same as max_connections",
             *(["ssl = on"] if settings.uses_tls else []),
         ],
         "In this host's pg_hba.conf": [
@@ -143,7 +148,10 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], user: str)
                 database, role, parse_address(address)[1], node_id, requires_tls=settings.uses_tls
             )
         ],
-        "To apply and test these lines": ["sudo systemctl restart postgresql", "manage.py raft check"],
+        "To apply and test these lines": [
+            "sudo systemctl restart postgresql",
+            f"manage.py raft check --processes {processes}",
+        ],
     }
 
 

@@ -1,0 +1,79 @@
+"""The formula for PostgreSQL's max_connections, which `raft check` and `raft deploy` apply (docs/operations.md).
+
+Any member can become the primary, whose server has a session for each connection of every host's applications.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+
+from django.db import connections
+
+# A node keeps about half of these open. It needs the others for snapshots, scans, index builds and upkeep.
+NODE_CONNECTIONS: Final = 12
+DEFAULT_MAX_CONNECTIONS: Final = 100
+DEFAULT_RESERVED: Final = 3
+_DEFAULT_POOL_SIZE: Final = 4  # psycopg's
+
+# Name -> SQL, for what a server reports about itself. -1 means no limit, and a superuser has none of these two.
+COLUMNS: Final = {
+    "reserved": "SELECT sum(setting::int) FROM pg_settings "
+    "WHERE name IN ('superuser_reserved_connections', 'reserved_connections')",
+    "role_limit": "SELECT CASE WHEN rolsuper THEN -1 ELSE rolconnlimit END FROM pg_roles WHERE rolname = session_user",
+    "database_limit": "SELECT CASE WHEN rolsuper THEN -1 ELSE datconnlimit END FROM pg_roles, pg_database "
+    "WHERE rolname = session_user AND datname = current_database()",
+    # Sessions from elsewhere are counted on their own hosts. Without privileges, another role's address reads as NULL.
+    "own_sessions": "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND usesysid IS NOT NULL "
+    "AND client_addr IS NOT DISTINCT FROM inet_client_addr()",
+    "other_sessions": "SELECT count(*) FROM pg_stat_activity WHERE datname <> current_database() "
+    "AND usesysid IS NOT NULL",
+}
+
+
+class Limit(NamedTuple):
+    """One limit of a server, what the cluster needs of it, and how to raise it to that."""
+
+    name: str
+    value: int
+    required: int
+    formula: str
+    remedy: str
+
+
+def per_host(alias: str, processes: int, threads: int) -> int:
+    """Return how many connections one host's applications can have open."""
+    pool = connections[alias].settings_dict["OPTIONS"].get("pool")
+    if not pool:
+        return processes * threads
+    options = {} if pool is True else pool
+    return processes * int(options.get("max_size") or options.get("min_size", _DEFAULT_POOL_SIZE))
+
+
+def observed(server: Mapping[str, Any]) -> int:
+    """Return how many connections the applications of a server's host have open now, at least."""
+    return max(int(server["own_sessions"]) - NODE_CONNECTIONS, 0)
+
+
+def required(applications: int, members: int) -> int:
+    """Return the sessions on the primary, given the connections of all hosts. Each member's node probes the server."""
+    return applications + NODE_CONNECTIONS + members
+
+
+def limits(server: Mapping[str, Any], applications: int, members: int) -> Iterator[Limit]:
+    """Yield the limits of a server, as database_access.describe() has reported it."""
+    needed = required(applications, members)
+    formula = f"{applications} for the applications of all hosts + {needed - applications} for the nodes"
+    reserved, others = int(server["reserved"]), int(server["other_sessions"])
+    total = needed + reserved + others
+    yield Limit(
+        "max_connections",
+        int(server["max_connections"]),
+        total,
+        f"{formula} + {reserved} reserved" + (f" + {others} for other databases" if others else ""),
+        f"Set it to at least {total} in postgresql.conf",
+    )
+    for kind in ("role", "database"):
+        if (value := int(server[f"{kind}_limit"])) >= 0:
+            remedy = f'Run ALTER {kind.upper()} "{server[kind]}" CONNECTION LIMIT {needed}'
+            yield Limit(f"the {kind}'s CONNECTION LIMIT", value, needed, formula, remedy)
