@@ -97,12 +97,19 @@ class WatchedConnection(psycopg.Connection[Any]):
             return bool(selector.select(0))
 
 
+class _OwnCursor(psycopg.Cursor[Any]):
+    """SQL without parameters may have several statements, which a project's `prepare_threshold` must not prepare."""
+
+    def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
+        return super().execute(query, params, **options | ({} if params else {"prepare": False}))
+
+
 class Session:
     """One session on a server. `address` is that of the primary's server, or "" for this host's own."""
 
     def __init__(self, connection: Any, address: str = "") -> None:
         self.connection, self.address = connection, address
-        self.cursor: psycopg.Cursor[Any] = psycopg.Cursor(connection, row_factory=tuple_row)
+        self.cursor: psycopg.Cursor[Any] = _OwnCursor(connection, row_factory=tuple_row)
         project_schema, self.database, connection.has_pooler = start_session(self.cursor)
         self.schema = Schema(self.cursor, project_schema)
         self.capture = Capture(self.cursor, self.schema)

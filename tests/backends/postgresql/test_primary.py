@@ -333,7 +333,7 @@ def test_a_new_connection_does_not_wait_for_an_idle_session_on_a_silent_host(clu
     """The first message on that session copies the connection's settings."""
     _, follower, successor = cluster.hosts
     follower.run(ADD)
-    follower.connection.close()  # its session on the primary stays open for the next connection
+    follower.connection.close()
     follower.run("SET lock_timeout = '1h'")
 
     def stay_silent(source, target, names):

@@ -73,6 +73,22 @@ def test_a_new_connection_has_a_new_session_on_the_primary(cluster, follower):
         assert follower.run(show) == before
 
 
+def test_a_new_connection_inherits_no_plan_and_no_seed(follower):
+    follower.connection.close()
+    follower.connection.settings_dict["OPTIONS"] |= {"server_side_binding": True, "prepare_threshold": 0}
+    plans = "SELECT FROM pg_prepared_statements WHERE statement = 'TABLE worded'"
+    with transaction.atomic(follower.name):
+        follower.run("TABLE worded")
+        assert follower.run(plans)
+        follower.run("SELECT setseed(0.5)")
+        seeded = follower.run("SELECT random()")
+        follower.run("SELECT setseed(0.5)")
+    follower.connection.close()
+    with transaction.atomic(follower.name):
+        assert not follower.run(plans)
+        assert follower.run("SELECT random()") != seeded
+
+
 def test_an_advisory_lock_excludes_other_hosts_and_its_holder_learns_of_a_change_of_primary(cluster, follower):
     first = cluster.hosts[0]
     follower.run("SELECT pg_advisory_lock(7)")
