@@ -108,14 +108,33 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             cursor.__class__ = guarded.guarded_class(type(cursor))
         return super()._prepare_cursor(cursor)  # type: ignore[misc]
 
+    def connect(self) -> None:
+        super().connect()
+        if self._is_replicated:  # what Django and the receivers of connection_created did, they would do again
+            router = self.local_transaction.router
+            router.has_own_state = router.is_pid_known = False
+
+    @property
+    def _is_lost(self) -> bool:
+        return self._is_replicated and self.connection is not None and self.connection.closed
+
     def ensure_connection(self) -> None:
-        # The connection may have been terminated because it blocked the log, or because the primary has changed.
-        if self.connection is not None and self.connection.closed and not self.in_atomic_block:
-            self.close()
+        """A lost connection fails until it is closed, unless a failover took nothing from it (rule: sessions)."""
+        if self._is_lost and not self.in_atomic_block:
+            router = self.local_transaction.router
+            router.drop_lost()
+            # raftlog's own threads serve no requests, after which Django would close it.
+            if (router.is_failed_over and not router.has_lost_state) or is_node_thread():
+                self.close()
         super().ensure_connection()
 
+    def is_usable(self) -> bool:
+        is_lost = self._is_replicated and self.connection is not None and self.local_transaction.router.has_lost_pid()
+        return not is_lost and super().is_usable()
+
     def close_if_unusable_or_obsolete(self) -> None:
-        if self.connection is not None and self.connection.closed:  # or ensure_connection() would connect again
+        # Django checks only a connection on which psycopg has raised an error, and misses raftlog's own.
+        if self._is_lost and not self.local_transaction.is_loss_unreported:
             self.close()
         super().close_if_unusable_or_obsolete()
 
@@ -217,7 +236,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             parameters: dict[str, Any] = self.get_connection_params() | own | {"cursor_factory": psycopg.Cursor}
             with self.wrap_database_errors, psycopg.Connection.connect(**parameters, autocommit=True) as connection:
                 found.append(start_session(connection.cursor()))
-        (_, database, _), (_, direct_database, has_pooler) = found
+        (_, database, _, _), (_, direct_database, has_pooler, _) = found
         if database != direct_database:
             return f"RAFTLOG['DIRECT_CONNECTION'] reaches another database than DATABASES[{self.alias!r}]: correct it"
         return NEEDS_DIRECT if has_pooler else ""

@@ -14,7 +14,7 @@ from psycopg.generators import PQGen  # type: ignore[attr-defined]
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends.derived import guarded_cursor
-from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.interceptor import CLOSED, StatementInterceptor
 from raftlog.backends.postgresql.sessions import Session, WatchedConnection
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.client.exceptions import NotReplicable
@@ -78,6 +78,18 @@ def _guard_for(own: type) -> type:
     return type(base.__name__, (GuardedCursor, base), {})
 
 
+class RoutedInfo(psycopg.ConnectionInfo):
+    """Has the process ID that pg_cancel_backend() needs."""
+
+    def __init__(self, pgconn: Any, interceptor: StatementInterceptor) -> None:
+        super().__init__(pgconn)
+        self._interceptor = interceptor
+
+    @property
+    def backend_pid(self) -> int:
+        return self._interceptor.backend_pid()
+
+
 class Connection(WatchedConnection):
     """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends.
 
@@ -105,6 +117,8 @@ class Connection(WatchedConnection):
         self.set_autocommit(value)
 
     def set_autocommit(self, value: bool) -> None:
+        if not value:  # atomic() also calls this after a commit, which must not seem to have failed
+            self._check_open()
         self.interceptor.set_manual(not value)
 
     def commit(self) -> None:
@@ -124,19 +138,32 @@ class Connection(WatchedConnection):
     @property
     def info(self) -> psycopg.ConnectionInfo:
         """In a transaction, that of the session on the primary."""
-        is_routed = hasattr(self, "interceptor") and not self.interceptor.internal_depth
-        return psycopg.ConnectionInfo((self.interceptor.session.connection if is_routed else self).pgconn)
+        if not hasattr(self, "interceptor"):
+            return psycopg.ConnectionInfo(self.pgconn)
+        connection = self if self.interceptor.internal_depth else self.interceptor.session.connection
+        return RoutedInfo(connection.pgconn, self.interceptor)
 
     def cancel(self) -> None:
-        psycopg.Connection.cancel(self.interceptor.session.connection)
+        psycopg.Connection.cancel(self._to_cancel())
 
     def cancel_safe(self, *, timeout: float = 30.0) -> None:
-        psycopg.Connection.cancel_safe(self.interceptor.session.connection, timeout=timeout)
+        psycopg.Connection.cancel_safe(self._to_cancel(), timeout=timeout)
+
+    def _to_cancel(self) -> Any:
+        return self.interceptor.router.cancel() if hasattr(self, "interceptor") else self
+
+    def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
+        interceptor = getattr(self, "interceptor", None)
+        # A named cursor fetches its rows from its session directly.
+        if interceptor is not None and not interceptor.internal_depth and self is not interceptor.connection:
+            with interceptor.internal():
+                interceptor.router.keep_busy(interceptor.local)
+        return super().wait(gen, *arguments, **keywords)
 
     def _check_open(self) -> None:
         if self.closed:
             self.interceptor.rollback()
-            raise psycopg.OperationalError("the connection is closed")  # the same message as psycopg's
+            raise psycopg.OperationalError(CLOSED)
 
     def _start_query(self) -> PQGen[None]:
         # Statements from a cursor that was created some other way would bypass StatementInterceptor.

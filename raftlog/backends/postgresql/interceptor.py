@@ -35,6 +35,13 @@ from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.replayable import as_replay
+from raftlog.backends.postgresql.sql.session_effects import (
+    NO_EFFECTS,
+    OUTLASTS_ROLLBACK,
+    Effect,
+    SessionEffects,
+    combine,
+)
 from raftlog.backends.postgresql.sql.statements import CONTROL, StatementInfo, describe, replayable
 from raftlog.backends.postgresql.transaction import RUN_DEFERRED, Transaction
 from raftlog.backends.statements import StatementKind
@@ -45,6 +52,7 @@ from raftlog.state_machine.transactions.write_set import Replay, Statement
 
 # Gives the application's cursor a result without rows, for a statement that raftlog has run in another form.
 _NO_RESULT: Final = "SET LOCAL raftlog.rows_left = ''"
+CLOSED: Final = "the connection is closed"  # the same message as psycopg's
 _MODES: Final = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
 # How long a large statement waits for its tables, in ms. It gives up before PostgreSQL would look for a deadlock,
 # unless only a vacuum is in the way, because that look is also what interrupts autovacuum.
@@ -98,12 +106,26 @@ class StatementInterceptor(Transaction):
             info = describe(self._merged(sql, parameters))
         if info.refusal:
             raise NotReplicable(info.refusal)
-        if info.sets_context or info.word not in ("UPDATE", "INSERT"):  # for these, _run_code() does it
-            self.router.setting_names |= settings.own_names(sql, parameters)
         with self.request():
+            if self.connection.closed:  # this cursor is older than that
+                self.raise_if_dead()
+                raise psycopg.OperationalError(CLOSED)
             self._handle(Call(sql, parameters, info, cursor, send, is_many))
+            if self.session_effects:  # the transaction is still open, and the application relies on them from now on
+                self.session.assume(self.session_effects & OUTLASTS_ROLLBACK)
             if info.word in upkeep.WORDS:
                 upkeep.after_statement(self, self._merged(sql, parameters))
+
+    def backend_pid(self) -> int:
+        """Return what pg_backend_pid() would, which takes a session on the primary."""
+        if self.internal_depth:  # another thread asks while a statement runs
+            return int(self.router.running.connection.pgconn.backend_pid)
+        self.router.is_pid_known = True
+        if self.state is State.IDLE and not (self.log.is_inline or self.connection.closed):
+            with self.request():
+                self.ensure_open()
+                self.rollback()
+        return int(self.router.last.connection.pgconn.backend_pid)
 
     def _handle(self, call: Call) -> None:
         info = call.info
@@ -216,11 +238,13 @@ class StatementInterceptor(Transaction):
 
     def _outside(self, info: StatementInfo) -> Session | None:
         """Return the session in which a statement can run without a transaction, or None if it needs one."""
-        if info.word in ("LISTEN", "UNLISTEN", "LOCK"):  # PostgreSQL refuses that LOCK
-            return self.local
-        if info.kind is not StatementKind.READ:
-            return self.router.last if self.router.is_pinned else self.local
-        if self.router.is_pinned or info.needs_primary:
+        if Effect.UNLISTED in info.effects.flags:  # it cannot be copied, so it must be where transactions run
+            return None
+        if info.kind is not StatementKind.READ or info.word == "LOCK":
+            self.router.check_pin()
+            is_local = info.word in ("LISTEN", "UNLISTEN", "LOCK")  # PostgreSQL refuses that LOCK
+            return self.router.last if self.router.is_pinned and not is_local else self.local
+        if self.router.reads_on_primary or info.needs_primary:
             return None
         if info.names_read_only and info.word != "SHOW":  # it would see the mode of raftlog's own transaction
             return None
@@ -228,11 +252,19 @@ class StatementInterceptor(Transaction):
             return self.local
         self.wait_until_fresh()
         self.local.refresh_schema(0.0 if info.calls else CATALOG_AGE)
-        return None if self.local.schema.needs_primary(info.words, info.calls) else self.local
+        schema = self.local.schema
+        has_effects = bool(info.calls) and schema.session_effects(info.calls) != NO_EFFECTS
+        return None if has_effects or schema.needs_primary(info.words, info.calls) else self.local
 
     def _run_outside(self, session: Session, call: Call) -> None:
+        self.router.note_effects(call.info.effects)
+        try:
+            self._send_outside(self.router.use(session), call)
+        finally:
+            self.router.release()
+
+    def _send_outside(self, session: Session, call: Call) -> None:
         info = call.info
-        self.router.use(session)
         try:
             if info.kind is not StatementKind.READ or info.word in ("LOCK", "SHOW"):
                 self._send_call(session, call)
@@ -249,7 +281,8 @@ class StatementInterceptor(Transaction):
             self._settings_changed(session, info)
 
     def _settings_changed(self, session: Session, info: StatementInfo) -> None:
-        self.router.settings_changed(session)
+        is_certain = info.kind is StatementKind.SESSION or Effect.SETTING in info.effects.flags
+        self.router.settings_changed(session, is_certain=is_certain)
         if info.word in ("RESET", "DISCARD"):
             session.keep_alive()
             session.note_state()
@@ -261,6 +294,8 @@ class StatementInterceptor(Transaction):
     def _inside(self, call: Call) -> None:
         info = call.info
         self.raise_if_dead()
+        if self.state is State.OPEN and self.session.has_lock:  # a new primary may have granted it to another
+            self.confirm_lock()
         self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
         self.router.confirm()
         self.prevents_prepare |= getattr(call.cursor, "withhold", False)  # psycopg adds DECLARE … WITH HOLD later
@@ -313,11 +348,15 @@ class StatementInterceptor(Transaction):
         self.prevents_prepare |= info.prevents_prepare
         self.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
         self.sets_context |= info.sets_context and not info.is_local
+        self._note_effects(info.effects)
         if info.kind is StatementKind.SESSION:  # a query of the catalog would fix the transaction's snapshot
             return False
         schema, writes = self.session.schema, info.kind is not StatementKind.READ or info.needs_primary
         if info.word in ("LOCK", "SHOW"):
             return False
+        if info.kind is not StatementKind.SCHEMA:
+            reached = info.words | info.names_in_code if writes else info.calls | (info.words & schema.views())
+            self._note_effects(schema.session_effects(reached))
         self.may_write |= writes or schema.needs_primary(info.words, info.calls)
         if schema.needs_primary(info.words & schema.views(), frozenset()) and info.kind is not StatementKind.SCHEMA:
             return True  # the view may call any function
@@ -325,6 +364,12 @@ class StatementInterceptor(Transaction):
             return info.kind is StatementKind.CODE
         functions, tables = schema.code()
         return not info.calls.isdisjoint(functions) or (writes and not info.words.isdisjoint(tables))
+
+    def _note_effects(self, effects: SessionEffects) -> None:
+        if effects != NO_EFFECTS:
+            self.session_effects = combine(self.session_effects, effects.flags)
+            # After SET LOCAL, a custom setting is empty instead of unknown.
+            self.sets_context |= self.router.note_effects(effects)
 
     def _run_several(self, call: Call) -> None:
         """Run a multi-statement string one statement at a time, leaving all results on the cursor as psycopg does."""
@@ -374,7 +419,8 @@ class StatementInterceptor(Transaction):
 
     def _run_code(self, call: Call) -> None:
         """Capture the rows that the code writes. If it changes the schema, restart it as a schema statement."""
-        self.router.setting_names |= settings.own_names(call.sql, call.parameters)
+        if Effect.RUNS_ANY_SQL in self.session_effects and call.parameters:  # one of them may be that SQL
+            self._note_effects(describe(self._merged(call.sql, call.parameters)).effects)
         self.may_write = self.ran_code = True
         if isinstance(call.cursor, psycopg.ServerCursor) or call.info.word == "DECLARE":  # it runs as rows are fetched
             self._send_call(self.session, call)

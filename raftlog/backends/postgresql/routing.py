@@ -1,24 +1,27 @@
-"""Finds the primary, begins transactions on its server, and keeps a connection's two sessions in sync (rule: primary).
+"""Finds the primary, begins transactions on its server, and keeps a connection's two sessions in sync (rule: sessions).
 
-Only the connection's thread uses a Router. Its caller bypasses the interceptor.
+Only the connection's thread uses a Router, except for cancel(). Its caller bypasses the interceptor.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from math import inf
 from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import errors
 from psycopg.errors import Diagnostic
+from psycopg.pq import TransactionStatus
 
-from raftlog.backends.postgresql import sessions
+from raftlog.backends.postgresql import failover, sessions
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.locks import gate
 from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
 from raftlog.client.exceptions import PrimaryLost, ReadNotConfirmed
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.runtime import clock, forks
+from raftlog.runtime import clock, forks, staleness
 from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import decode_recent
@@ -26,6 +29,7 @@ from raftlog.state_machine.transactions.write_set import Primary
 
 CONFIRMED_FOR: Final = 1.0  # seconds for which a transaction relies on its primary without asking
 RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
+PINGS_PER_IDLE_TIMEOUT: Final = 10  # at most, to keep the session that a busy connection is not using
 # The first transaction waits until the server has everything that this host may have seen, and must not fix the
 # snapshot of the second.
 _ENTER: Final = (
@@ -39,9 +43,9 @@ _NOT_READY: Final = (
     errors.InvalidSchemaName,
 )
 _CLOSED: Final = "the connection was closed while it waited for the primary; nothing was changed. Connect again"
-_PINNED: Final = (
-    "the connection was closed, because the primary has changed and its advisory locks, temporary tables and prepared "
-    "statements are lost. Connect again"
+STATE_LOST: Final = (
+    "the connection is closed, because it has lost a session with advisory locks, temporary tables, settings or other "
+    "state. Close it, and connect again"
 )
 
 _primaries: dict[str, Primary] = {}  # by Session.database of this host: the last one that the process has seen
@@ -73,23 +77,67 @@ class Router:
     def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any]) -> None:
         self.log = log
         self.local = self.last = Session(connection)  # `last` ran the latest transaction
-        self.setting_names: set[str] = set()  # words that may name settings that the project has made
+        self.setting_names: set[str] = set()  # of the custom settings that the project may have made
+        # Whether the application has used SET or LISTEN, beyond what Django does for each new connection.
+        self.has_own_state = False
+        self.is_pid_known = False  # whether it has asked for the process ID, with which it may cancel queries
+        self.is_failed_over = False  # whether a failover has ended the local session
         self.confirmed_at = 0.0  # when it last asked for a read index, by the monotonic clock
         self._parameters = parameters
         self._remote: Session | None = None
+        self._in_use = self.local  # between use() and release()
         self._newest = self.local  # has the current settings
         self._is_copied = True  # whether the other session has them too
+        self._must_copy = False  # whether they are known to differ, which a function in C does not show
         self._primary: Primary | None = None  # of the latest transaction
+        self._has_lost_remote_state = False
+        self._sets_idle_timeout = False  # whether a statement has ever set idle_session_timeout
+        self._is_cancelled = False  # since begin() was called. Any thread may set it
 
     @property
     def is_pinned(self) -> bool:
         return self.last.is_pinned
 
+    @property
+    def reads_on_primary(self) -> bool:
+        """Whether all queries run there. pg_cancel_backend() does, so it can stop no others."""
+        return self.is_pinned or (self.is_pid_known and staleness.allowed(0.0) != inf)
+
+    @property
+    def has_lost_state(self) -> bool:
+        """Whether the connection is closed, and a new one would lack something that the application relies on."""
+        has_state = self.has_own_state or self.local.is_pinned or self._has_lost_remote_state
+        return has_state and self.local.connection.closed
+
+    @property
+    def running(self) -> Session:
+        """The session that is running a statement, or else the local one. Any thread may ask."""
+        remote = self._remote
+        # The status alone would miss a statement that has just been sent, because libpq sets it afterwards.
+        if remote is not None and (self._in_use is remote or remote.status is TransactionStatus.ACTIVE):
+            return remote
+        return self.local
+
+    def cancel(self) -> Any:
+        """Stop waiting for a primary, and return the raw connection whose statement is to be cancelled."""
+        self._is_cancelled = True
+        return self.running.connection
+
     def node_of(self, session: Session) -> str:
         return self.log.node_id if session is self.local or self._primary is None else self._primary.node_id
 
-    def settings_changed(self, session: Session) -> None:
+    def note_effects(self, effects: SessionEffects) -> bool:
+        """Call this before a statement runs. Returns whether it names a custom setting for the first time."""
+        self.is_pid_known |= Effect.PID in effects.flags
+        self._sets_idle_timeout |= "idle_session_timeout" in effects.setting_names
+        new = {name for name in effects.setting_names if "." in name} - self.setting_names
+        self.setting_names |= new
+        return bool(new)
+
+    def settings_changed(self, session: Session, *, is_certain: bool = True) -> None:
         self._newest, self._is_copied, session.has_settings = session, False, True
+        self._must_copy |= is_certain
+        self.has_own_state |= is_certain
 
     def discard_elsewhere(self, session: Session, words: frozenset[str]) -> None:
         """`session` has run a DISCARD with these words. Drop what only the connection's other session keeps."""
@@ -101,16 +149,49 @@ class Router:
                 self._remote.run("DISCARD SEQUENCES")
 
     def use(self, session: Session) -> Session:
-        """Prepare a session for the next statement, outside a transaction."""
+        """Prepare a session for the next statement, outside a transaction. Call release() after a remote one's."""
         if session is not self._newest and not self._is_copied:
-            try:
-                session.copy_settings(self._newest, self.setting_names)
-            except psycopg.OperationalError:
-                if self._newest.connection.closed:  # as on one server, a lost session takes its settings along
-                    self.local.connection.close()
-                raise
-            self._newest, self._is_copied = self.local, True
+            session.copy_settings(self._newest, self.setting_names)
+            self._newest, self._is_copied, self._must_copy = self.local, True, False
+            if self._sets_idle_timeout and self._remote is not None:
+                self.local.note_idle_timeout()
+                self._remote.idle_timeout = self.local.idle_timeout
+        if session is not self.local:
+            self.local.suspend_idle_timeout()  # a transaction may take any time
+        elif self._remote is not None:
+            self.keep_busy(self._remote)
+        self._in_use, session.used_at = session, clock.monotonic()
         return session
+
+    def release(self) -> None:
+        """The connection has become idle."""
+        self._in_use = self.local
+        self.local.resume_idle_timeout()
+        self.drop_lost()
+
+    def keep_busy(self, session: Session) -> None:
+        """The connection is using its other session, so idle_session_timeout must not end this one."""
+        is_due = 0 < session.idle_timeout < (clock.monotonic() - session.used_at) * PINGS_PER_IDLE_TIMEOUT
+        if is_due and session.status is TransactionStatus.IDLE:
+            session.used_at = clock.monotonic()
+            with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):  # its next use reports that
+                session.run("")
+
+    def drop_lost(self) -> None:
+        """Give up the remote session if either one is lost, which also releases its locks."""
+        if self._remote is not None and (self._remote.connection.closed or self.local.connection.closed):
+            self._drop_remote()
+
+    def check_pin(self) -> None:
+        """Outside a transaction, raise psycopg.OperationalError if the session that pins the connection is lost."""
+        if self.is_pinned and not self.log.is_inline:
+            self._read_index()
+            self.last.has_ended()
+            self._require_pin(self._look_up())
+
+    def has_lost_pid(self) -> bool:
+        """Return whether the session whose process ID the application knows has ended."""
+        return self.is_pid_known and self._remote is not None and self._remote.has_ended()
 
     @forks.using_node  # uWSGI's master would stop its node again before that has chosen a primary
     def begin(self, modes: str) -> Begun:
@@ -118,25 +199,22 @@ class Router:
         begin = f"BEGIN {modes}; {START}"
         if self.log.is_inline:  # a test database
             return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0, 0)}; {begin}")[0][0])
+        self._is_cancelled = False
         primary, index = _primaries.get(self.local.database), self._read_index()
         deadline, reason = clock.monotonic() + self.log.timeout, "the cluster has no primary"
         while True:
             if primary is not None:
                 self._primary = primary
                 try:
-                    session = self.last = self._session_for(primary)
-                    self.use(session).connection.watch = self._watch
-                    lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
-                    enter = _ENTER.format(index, primary.epoch)
-                    return Begun(session, primary.epoch, *session.run(f"{enter}; {begin}; {lock}")[0][0])
+                    return self._begin_on(primary, index, begin)
                 except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
+                    self._close_if_terminated(error)
                     self.roll_back()
-                    is_behind = getattr(error, "sqlstate", "") == gate.BEHIND
-                    if is_behind and self.local.connection.closed:  # raftlog's own error must not hide the real one
-                        raise psycopg.OperationalError(_CLOSED) from error
-                    if self.local.connection.closed or not (is_behind or isinstance(error, (*_NOT_READY, PrimaryLost))):
+                    if not self._may_wait_after(error):
                         raise
                     reason = f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
+            if self._is_cancelled:
+                raise errors.QueryCanceled("canceling statement due to user request")  # as PostgreSQL words it
             if clock.monotonic() > deadline:
                 raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check`")
             known, primary = primary, self._look_up()
@@ -145,15 +223,41 @@ class Router:
                 clock.sleep(RETRY_INTERVAL)
             index = self._read_index()
 
+    def _begin_on(self, primary: Primary, index: int, begin: str) -> Begun:
+        session = self.last = self._session_for(primary)
+        session.connection.watch = self._watch
+        self.use(session)
+        enter = session.discarding_sequences(primary.epoch) + _ENTER.format(index, primary.epoch)
+        lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
+        begun = Begun(session, primary.epoch, *session.run(f"{enter}; {begin}; {lock}")[0][0])
+        session.epoch = primary.epoch
+        return begun
+
+    def _close_if_terminated(self, error: Exception) -> None:
+        """pg_terminate_backend() with the process ID that the application knows must end its whole connection."""
+        remote = self._remote
+        if self.is_pid_known and remote is not None and remote.connection.closed and isinstance(error, psycopg.Error):
+            age = clock.monotonic() - remote.opened_at
+            if not failover.is_failover(error, self._parameters, remote.address, remote.epoch, age, self.has_moved):
+                self.local.connection.close()
+
+    def _may_wait_after(self, error: Exception) -> bool:
+        """Return whether begin() may try again. If the connection is closed, raftlog's own error must not hide that."""
+        is_behind = getattr(error, "sqlstate", "") == gate.BEHIND
+        if not self.local.connection.closed:
+            return is_behind or isinstance(error, (*_NOT_READY, PrimaryLost))
+        if not isinstance(error, psycopg.OperationalError):
+            raise psycopg.OperationalError(STATE_LOST if self.has_lost_state else _CLOSED) from error
+        return False
+
     def roll_back(self) -> None:
         """End the transaction on the server, if it is still open."""
         session = self.last
         session.connection.watch = None if session is self.local else self._watch
         with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):  # a lost session has rolled back
-            if not session.connection.closed and session.status is not psycopg.pq.TransactionStatus.IDLE:
+            if not session.connection.closed and session.status is not TransactionStatus.IDLE:
                 session.run("ROLLBACK")
-        if session.connection.closed and session is self._remote:
-            self._drop_remote()
+        self.release()
 
     def has_moved(self) -> bool:
         """Return whether a new epoch has begun since the latest transaction did."""
@@ -163,6 +267,7 @@ class Router:
     def close(self) -> None:
         remote, self._remote, self.last = self._remote, None, self.local
         if remote is not None:
+            self._has_lost_remote_state |= remote.is_pinned
             remote.connection.close()
 
     def _look_up(self) -> Primary | None:
@@ -191,15 +296,26 @@ class Router:
         if self.last is not self.local and (now := self._look_up()) and now.address != self._primary.address:  # type: ignore[union-attr]
             raise PrimaryLost(f"{now.node_id} has become the primary; nothing was changed. Retry the transaction")
 
-    def _session_for(self, primary: Primary) -> Session:
-        is_here = primary.node_id == self.log.node_id
-        address = "" if is_here else primary.address
-        if self.is_pinned and self.last.address != address:
+    def _address_of(self, primary: Primary) -> str:
+        """Return its server's address, as in Session."""
+        return "" if primary.node_id == self.log.node_id else primary.address
+
+    def _require_pin(self, primary: Primary | None) -> None:
+        """Another host may have been the primary since the session's epoch, and have granted its lock to others."""
+        session = self.last
+        if primary is None or not session.is_pinned:
+            return
+        has_old_lock = session.has_lock and session.epoch != primary.epoch
+        if session.connection.closed or has_old_lock or session.address != self._address_of(primary):
             self.local.connection.close()
-            raise psycopg.OperationalError(_PINNED)
+            raise psycopg.OperationalError(STATE_LOST)
+
+    def _session_for(self, primary: Primary) -> Session:
+        self._require_pin(primary)
+        address = self._address_of(primary)
         if self._remote is not None and self._remote.address != address:
             self._drop_remote()
-        if not is_here and self._remote is None:
+        if address and self._remote is None:
             if self._look_up() != primary:  # connecting to a host that is gone takes seconds
                 raise PrimaryLost("it has been replaced")
             self._attach(sessions.open_remote(type(self.local.connection), self._parameters, address))
@@ -220,11 +336,12 @@ class Router:
         """Leave a session that is lost, or whose server is no longer the primary."""
         remote = self._remote
         assert remote is not None
-        if remote.is_pinned or (self._newest is remote and not self._is_copied):
-            self.local.connection.close()  # the application must not continue without what that session had
+        self._has_lost_remote_state |= remote.is_pinned or (self._newest is remote and self._must_copy)
         self._remote, self._newest, self.last = None, self.local, self.local
         vars(remote.connection).pop("interceptor", None)
         remote.connection.close()
+        if self._has_lost_remote_state:
+            self.local.connection.close()  # the application must not continue without what that session had
 
     def _forward_notice(self, notice: Diagnostic) -> None:
         for handler in self.local.connection._notice_handlers:

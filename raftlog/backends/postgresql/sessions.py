@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import selectors
 from collections.abc import Callable, Generator, Iterable
+from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
@@ -23,8 +24,9 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
-from raftlog.backends.postgresql.schema.setup import start_session
+from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, start_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
+from raftlog.backends.postgresql.sql.session_effects import Effect
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.runtime import clock
 
@@ -33,14 +35,24 @@ CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdat
 MAX_DATABASES: Final = 16  # a test process sees many
 FIRST_OWN_OID: Final = 16_384
 
-# Whether the session has used temporary objects, and whether it has anything that no other session could have.
+# Whether the session has used temporary objects, has an advisory lock, and has other objects that cannot be copied.
 # The cursor of an iterator() does not count, because only the Python object that has declared it fetches from it.
 _STATE: Final = """
-SELECT pg_my_temp_schema() <> 0, EXISTS (
+SELECT pg_my_temp_schema() <> 0,
+    EXISTS (SELECT FROM pg_lock_status() WHERE pid = pg_backend_pid() AND locktype = 'advisory'), EXISTS (
     SELECT FROM pg_depend WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, pg_my_temp_schema())
-    UNION ALL SELECT FROM pg_lock_status() WHERE pid = pg_backend_pid() AND locktype = 'advisory'
     UNION ALL SELECT FROM pg_prepared_statements WHERE from_sql
     UNION ALL SELECT FROM pg_cursors WHERE is_holdable AND name !~ '^_django_curs_')"""
+# Behind a pooler, any session may run the next transaction, so each must remember its own epoch.
+_DISCARD_IF_OUTDATED: Final = """DO $$ BEGIN
+    IF current_setting('raftlog.epoch', true) IS DISTINCT FROM '{epoch}' THEN
+        DISCARD SEQUENCES;
+        SET raftlog.epoch = {epoch};
+    END IF;
+END $$;"""
+_SUSPEND_IDLE_TIMEOUT: Final = """
+SELECT CASE source WHEN 'session' THEN setting ELSE 'DEFAULT' END FROM pg_settings WHERE name = 'idle_session_timeout';
+SET idle_session_timeout = 0"""
 _OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname = %s ORDER BY pg_type_is_visible(oid)"
 
 # By Session.database: the schema's version, its catalog, and when a session last saw that version.
@@ -110,13 +122,19 @@ class Session:
     def __init__(self, connection: Any, address: str = "") -> None:
         self.connection, self.address = connection, address
         self.cursor: psycopg.Cursor[Any] = _OwnCursor(connection, row_factory=tuple_row)
-        project_schema, self.database, connection.has_pooler = start_session(self.cursor)
+        project_schema, self.database, connection.has_pooler, self.idle_timeout = start_session(self.cursor)
         self.schema = Schema(self.cursor, project_schema)
         self.capture = Capture(self.cursor, self.schema)
-        self.pid = 0 if connection.has_pooler else connection.info.backend_pid
+        self.pid = 0 if connection.has_pooler else connection.pgconn.backend_pid
         self.has_settings = False  # whether settings have been made or copied here
         self.has_temporary = False  # whether it has ever had temporary objects
-        self.is_pinned = False  # whether it has state that cannot be copied, so that all statements must run here
+        self.has_lock = False  # whether it holds a session-level advisory lock
+        self.has_objects = False  # whether it has temporary objects, prepared statements or held cursors
+        self.has_unlisted_state = False  # whether a statement has ever had Effect.UNLISTED
+        self.epoch = 0  # of its latest transaction
+        self.opened_at = clock.monotonic()
+        self.used_at = self.opened_at  # when it last received a statement, as far as its Router knows
+        self._suspended_timeout = ""  # while idle_session_timeout is switched off: the value that restores it
         self._oids: dict[str, tuple[int, int]] = {}  # by the name of a type: its OID and that of its array
 
     def run(self, sql: str) -> list[list[Any]]:
@@ -131,14 +149,51 @@ class Session:
     def status(self) -> TransactionStatus:
         return TransactionStatus(self.connection.pgconn.transaction_status)
 
+    @property
+    def is_pinned(self) -> bool:
+        """Whether it has state that cannot be copied, so that all statements must run here."""
+        return self.has_lock or self.has_objects or self.has_unlisted_state
+
+    def assume(self, effects: Effect) -> None:
+        """Count what a statement may have left here, until note_state() can ask."""
+        self.has_lock |= Effect.LOCK in effects
+        self.has_objects |= bool(effects & (Effect.OBJECT | Effect.PREPARED))
+        self.has_unlisted_state |= Effect.UNLISTED in effects
+
     def note_state(self) -> None:
         """Call this outside a transaction, after a statement that may have left something in the session."""
-        ((self.has_temporary, self.is_pinned),) = settings.query(self.cursor, _STATE)
+        ((self.has_temporary, self.has_lock, self.has_objects),) = settings.query(self.cursor, _STATE)
+
+    def has_ended(self) -> bool:
+        """Return whether the server has closed this idle session, without a round trip."""
+        with suppress(psycopg.OperationalError):
+            self.connection.pgconn.consume_input()  # its last message
+            self.connection.pgconn.consume_input()  # the end of the stream
+        return bool(self.connection.closed)
+
+    def discarding_sequences(self, epoch: int) -> str:
+        """Return SQL that drops the values which the session has cached in an earlier epoch (rule: sessions)."""
+        if self.connection.has_pooler:
+            return _DISCARD_IF_OUTDATED.format(epoch=epoch)
+        return "" if self.epoch in (0, epoch) else "DISCARD SEQUENCES;"
 
     def copy_settings(self, source: Session, names: Iterable[str]) -> None:
         settings.copy_session(source.cursor, self.cursor, names)
-        self.has_settings = True
+        self.has_settings, self._suspended_timeout = True, ""
         self.keep_alive()
+
+    def note_idle_timeout(self) -> None:
+        (((self.idle_timeout,),),) = self.run(f"SELECT {IDLE_TIMEOUT}")
+
+    def suspend_idle_timeout(self) -> None:
+        if self.idle_timeout and not (self._suspended_timeout or self.connection.has_pooler):
+            (((self._suspended_timeout,),),) = self.run(_SUSPEND_IDLE_TIMEOUT)
+
+    def resume_idle_timeout(self) -> None:
+        value, self._suspended_timeout = self._suspended_timeout, ""
+        if value:
+            with suppress(psycopg.OperationalError):  # the next statement reports a lost session
+                self.run(f"SET idle_session_timeout = {value}")
 
     def keep_alive(self) -> None:
         """Restore the keepalive settings of a session on another host, after a RESET."""

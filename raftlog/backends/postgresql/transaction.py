@@ -27,10 +27,11 @@ from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
 from raftlog.backends.postgresql.locks import gate
 from raftlog.backends.postgresql.locks.prepared import finish_prepared
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
-from raftlog.backends.postgresql.routing import Begun, Router
+from raftlog.backends.postgresql.routing import STATE_LOST, Begun, Router
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sql.session_effects import LISTED, Effect
 from raftlog.backends.postgresql.sql.statements import describe
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
@@ -136,6 +137,8 @@ class Transaction(BaseTransaction):
         self.unblocker: Unblocker | None = None
         self._has_editor = False
         self._parameters = parameters
+        # Whether the latest commit has succeeded although the connection was closed during it.
+        self.is_loss_unreported = False
         self._clear()
 
     def _clear(self) -> None:
@@ -151,6 +154,7 @@ class Transaction(BaseTransaction):
         self.listens: list[tuple[str, str]] = []  # its savepoints as (name, ""), and its LISTENs as ("", SQL)
         # What its statements may have done, beside what is captured.
         self.may_write = self.ran_code = self.may_pin = self.sets_context = self.prevents_prepare = False
+        self.session_effects = Effect(0)  # as far as their text and that of the project's functions shows
         self.may_be_read_only = False  # whether it may have become read-only after it had written
         self.has_advisory_lock = False  # of those that end with the transaction
         self.state, self._death = State.IDLE, None  # last, so that it is cleared again if an exception interrupts this
@@ -202,11 +206,24 @@ class Transaction(BaseTransaction):
             reason = f"the transaction has ended with its primary: {str(error).strip()}"
             death = PrimaryLost(f"{reason}. Nothing was changed; retry")
         self.die(death)
+        if isinstance(death, PrimaryLost):
+            self._death = death = self._after_failover(death)
         effects.note_error(death)
         if isinstance(death, psycopg.Error):  # it was ended on purpose, which on one server ends the connection
             self.connection.close()
         if death is not error:
             raise death from error
+
+    def _after_failover(self, conflict: PrimaryLost) -> Exception:
+        """Return the error to raise. A retry must not run without what the session had (rule: sessions)."""
+        with suppress(psycopg.OperationalError, ReadNotConfirmed):
+            self.router.check_pin()
+        if not self.router.has_lost_state:
+            self.router.is_failed_over = self.connection.closed
+            return conflict
+        error = psycopg.OperationalError(STATE_LOST)
+        effects.note_server_down(error)
+        return error
 
     def _is_failover(self, error: psycopg.Error) -> bool:
         def has_moved() -> bool:
@@ -316,6 +333,7 @@ class Transaction(BaseTransaction):
             raise
         finally:
             self._abandon()
+        self.is_loss_unreported = self.router.has_lost_state
 
     def _commit_open(self) -> None:
         if not (self.may_write or self.command or self.session.capture.has_changes):
@@ -530,6 +548,7 @@ class Transaction(BaseTransaction):
         """A transaction's LISTEN and UNLISTEN take effect when it commits, on this host."""
         for _, sql in self.listens:
             if sql:
+                self.router.has_own_state = True
                 self.local.run(sql)
 
     @contextmanager
@@ -578,25 +597,38 @@ class Transaction(BaseTransaction):
         self._release_locks()
         if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and the server decides without us
             session.connection.pgconn.finish()
+        has_effects = self._is_proposed or self._is_applied or not session.connection.closed
+        if has_effects:  # otherwise they were rolled back
+            self._assume_session_state()
         self.router.roll_back()
         if self._is_applied:
             self.freshness.confirmed(self.router.confirmed_at)
         else:  # the next local query must see everything that this transaction has
             self.freshness.begin_work()
-        if self._is_proposed or not session.connection.closed:  # otherwise its settings were rolled back
+        if has_effects and not session.connection.closed:
             self._note_session_state()
+            self.router.release()
+        self.router.is_failed_over |= self._is_applied and self.connection.closed
+
+    def _assume_session_state(self) -> None:
+        """Count what the transaction may have left in its session, in case that is lost before it can be asked."""
+        self.session.assume(self.session_effects | Effect.OBJECT if self.may_pin else self.session_effects)
+        if Effect.SETTING in self.session_effects:
+            self.router.settings_changed(self.session)
 
     def _note_session_state(self) -> None:
         """Copy the settings that the transaction has left in its session, and check whether it has pinned that."""
         session = self.session
+        self._assume_session_state()
         with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):
-            if self.sets_context or self.ran_code:
-                self.router.settings_changed(session)
+            if self.sets_context or self.ran_code or Effect.SETTING in self.session_effects:
+                self.router.settings_changed(session, is_certain=False)
                 session.keep_alive()
                 self.router.use(self.local)
-            if self.may_pin or self.ran_code:
+            if self.may_pin or self.ran_code or self.session_effects & LISTED:
                 session.note_state()
             self.sets_context = self.may_pin = self.ran_code = False
+            self.session_effects = Effect(0)
 
     def close(self) -> None:
         """Call this once the connection is closed."""

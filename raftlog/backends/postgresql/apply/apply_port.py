@@ -38,6 +38,9 @@ class ApplyingInterceptor(StatementInterceptor):
         with self.request():
             self._handle(Call(sql, parameters, describe(sql), cursor, send, is_many))
 
+    def backend_pid(self) -> int:
+        return int(self.connection.pgconn.backend_pid)
+
     def _outside(self, info: StatementInfo) -> Session:
         return self.local
 
@@ -103,6 +106,7 @@ class ApplyPort(TransactionPort):
         interceptor = self._transaction
         interceptor.connection.prepare_threshold = 2
         interceptor.execute_internally("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off")
+        interceptor.execute_internally("SET idle_session_timeout = 0")
         if interceptor.connection.info.server_version >= 170000:
             interceptor.execute_internally("SET transaction_timeout = 0")
         interceptor.applier.node_id = load_settings().node_id

@@ -4,15 +4,14 @@ An entry carries the settings that differ from PostgreSQL's built-in defaults, s
 influence. It also names the statement's role, and the one that has logged in (rule: roles).
 
 Timeouts, planner settings and logging settings don't affect results and are left out. No catalog lists a
-project's custom settings (such as `app.tenant`), so their names are found in the session's statements and their values
-are read from PostgreSQL.
+project's custom settings (such as `app.tenant`), so their names are found in the session's statements
+(sql/session_effects.py), and their values are read from PostgreSQL.
 
 Runs in the connection's thread, without a lock. Rule: observed effects.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -58,17 +57,6 @@ _WITHOUT_JIT: Final = (
     "SELECT set_config('jit', current_setting('raftlog.jit'), true)"
 )
 _ROLE: Final = "SELECT set_config('role', %s, %s)"
-_OWN_NAME: Final = re.compile(r"\b[A-Za-z_]\w*\.[A-Za-z_]\w*\b")
-_SETS: Final = re.compile(r"\bset", re.IGNORECASE)
-
-
-def own_names(sql: str, parameters: Any) -> set[str]:
-    """Return possible names of custom settings in a statement that may set some. False positives are harmless."""
-    if not _SETS.search(sql):
-        return set()
-    values = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
-    texts: Iterable[str] = [sql, *(value for value in values if isinstance(value, str))]
-    return {name for text in texts for name in _OWN_NAME.findall(text) if not name.lower().startswith("raftlog.")}
 
 
 def read(cursor: psycopg.Cursor[Any], names: Iterable[str]) -> dict[str, str]:
@@ -86,7 +74,7 @@ def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str], *, lasting
 def copy_session(source: psycopg.Cursor[Any], target: psycopg.Cursor[Any], names: Iterable[str]) -> None:
     """Give one session the settings that were made in another. Neither is in a transaction."""
     sets = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in query(source, _SESSION, list(names))]
-    target.execute(f"{RESET}; SELECT {', '.join(sets)}".encode())
+    target.execute(f"{RESET}; SELECT {', '.join(sets)}".encode(target.connection.info.encoding))
 
 
 def query(cursor: psycopg.Cursor[Any], sql: str, *parameters: object) -> list[Any]:

@@ -226,6 +226,7 @@ class Gate:
         self._own_role = ""  # as for finish_prepared(), once it has had to finish a transaction of another role
         self._run("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off; SET synchronous_commit = local")
         self._run("SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off")
+        self._run("SET idle_session_timeout = 0")
 
     def _run(self, sql: str, *parameters: object) -> psycopg.Cursor[Any]:
         return self.connection.execute(sql.encode(), parameters or None)

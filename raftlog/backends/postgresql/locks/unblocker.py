@@ -57,7 +57,7 @@ class Unblocker(threading.Thread):
 
     def __init__(self, connection: psycopg.Connection[Any], *, exempts_readers: bool = True) -> None:
         super().__init__(name="raftlog-unblocker", daemon=True)
-        self._pid = connection.info.backend_pid
+        self._pid = connection.pgconn.backend_pid
         self._parameters = parameters_of(connection)
         self._stopping = threading.Event()
         # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.

@@ -78,6 +78,7 @@ _DATABASE: Final = (
     "concat_ws(' ', (SELECT oid FROM pg_database WHERE datname = current_database()), "
     "extract(epoch FROM pg_postmaster_start_time()))"
 )
+IDLE_TIMEOUT: Final = "extract(epoch FROM current_setting('idle_session_timeout')::interval)::float"
 
 
 @contextmanager
@@ -98,13 +99,14 @@ def own_schema(cursor: psycopg.Cursor) -> str:
     return str(cursor.execute(_OWN_SCHEMA).fetchall()[0][0])
 
 
-def start_session(cursor: psycopg.Cursor) -> tuple[str, str, bool]:
-    """Set up a new connection. Returns own_schema(), a name for the database, and whether it has a pooler.
+def start_session(cursor: psycopg.Cursor) -> tuple[str, str, bool, float]:
+    """Return own_schema(), a name for the database, whether it has a pooler, and idle_session_timeout in seconds.
 
     A pooler announces a process ID of its own. Its mode cannot be detected, so no setting may be left in its sessions.
     """
-    ((schema, database, pid),) = cursor.execute(f"{_OWN_SCHEMA}, {_DATABASE}, pg_backend_pid()".encode()).fetchall()
-    return schema, database, pid != cursor.connection.info.backend_pid
+    sql = f"{_OWN_SCHEMA}, {_DATABASE}, pg_backend_pid(), {IDLE_TIMEOUT}"
+    ((schema, database, pid, idle_timeout),) = cursor.execute(sql.encode()).fetchall()
+    return schema, database, pid != cursor.connection.pgconn.backend_pid, idle_timeout
 
 
 def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:

@@ -24,6 +24,7 @@ import psycopg
 from raftlog.backends.postgresql.capture.row_text import Image, fields
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.column_types import DESCRIPTION, ColumnType, identifier
+from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, SessionEffects, of_stored_code
 from raftlog.state_machine.transactions.table_schema import (
     OWN_TABLES_SQL,
     READ_ONLY_EXTENSION_SQL,
@@ -65,21 +66,41 @@ SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.rel
 _VOLATILE: Final = """
 SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
 WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
-# Tables and views on which a write may run triggers or rules, also those of a table that the write is passed on to.
-_TRIGGERED: Final = """
-WITH RECURSIVE passes_on (source, target) AS (
+# Pairs of a relation and another one that a statement on it may reach.
+_PASSES_ON: Final = """
     SELECT inhparent, inhrelid FROM pg_inherits
     UNION ALL SELECT confrelid, conrelid FROM pg_constraint
     WHERE contype = 'f' AND NOT (confdeltype IN ('a', 'r') AND confupdtype IN ('a', 'r'))
     UNION ALL SELECT ev_class, refobjid FROM pg_rewrite r
     JOIN pg_depend ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
-    WHERE r.oid >= 16384
-), triggered (id) AS (
+    WHERE r.oid >= 16384"""
+# Tables and views on which a write may run triggers or rules, also those of a table that the write is passed on to.
+_TRIGGERED: Final = f"""
+WITH RECURSIVE passes_on (source, target) AS ({_PASSES_ON}), triggered (id) AS (
     SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1'
     UNION SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%'
     UNION SELECT source FROM passes_on JOIN triggered ON id = target
 )
 SELECT relname FROM pg_class WHERE oid IN (TABLE triggered)"""
+# Extensions such as PostGIS have many functions with dynamic SQL, none of which is meant to change the session.
+# A body in BEGIN ATOMIC is reduced to its calls, because printing it would lock its tables.
+_SOURCES: Final = r"""
+SELECT proname, coalesce((
+    SELECT string_agg(called.proname || '()', ', ') FROM regexp_matches(p.prosqlbody::text, ':funcid (\d+)', 'g') AS id
+    JOIN pg_proc called ON called.oid = id[1]::oid), prosrc), lanname
+FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+WHERE p.oid >= 16384 AND pronamespace::regnamespace::text <> 'raftlog' AND lanname NOT IN ('c', 'internal')
+    AND (prosrc ~* 'set_config|advisory_lock' OR NOT EXISTS (
+        SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_proc'::regclass, p.oid, 'e')))"""
+# Pairs of a relation and a function or relation that it uses. pg_depend leaves out PostgreSQL's own functions.
+_USES: Final = f"""
+WITH parts (classid, objid, relation) AS (
+    SELECT tableoid, oid, tgrelid FROM pg_trigger UNION ALL SELECT tableoid, oid, ev_class FROM pg_rewrite
+    UNION ALL SELECT tableoid, oid, adrelid FROM pg_attrdef UNION ALL SELECT tableoid, oid, polrelid FROM pg_policy)
+SELECT relname, proname FROM parts JOIN pg_depend USING (classid, objid) JOIN pg_class c ON c.oid = relation
+JOIN pg_proc p ON (refclassid, refobjid) = (p.tableoid, p.oid)
+UNION SELECT a.relname, b.relname FROM ({_PASSES_ON}) AS passes_on (source, target)
+JOIN pg_class a ON a.oid = source JOIN pg_class b ON b.oid = target"""
 _DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
 _REFERENCED: Final = """
 SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.{other}
@@ -199,6 +220,7 @@ class Catalog:
     by_oid: dict[int, PostgreSQLTable] = field(default_factory=dict)
     by_name: dict[str, PostgreSQLTable] = field(default_factory=dict)
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
+    session_effects: dict[str, SessionEffects] | None = None  # by the name of a function or relation
 
 
 class Schema:
@@ -257,6 +279,16 @@ class Schema:
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
         return self._names(_VOLATILE), self._names(_TRIGGERED)
+
+    def session_effects(self, names: frozenset[str]) -> SessionEffects:
+        """Return what the project's code may leave in the session of a statement with these names."""
+        catalog, effects = self._catalog, NO_EFFECTS
+        if catalog.session_effects is None:
+            functions = query(self._cursor, _SOURCES)
+            catalog.session_effects = of_stored_code(functions, query(self._cursor, _USES) if functions else [])
+        for name in catalog.session_effects.keys() & names:
+            effects = effects.merge(catalog.session_effects[name])
+        return effects
 
     def has_deferrable_triggers(self) -> bool:
         return bool(self._names(_DEFERRABLE_TRIGGERS))

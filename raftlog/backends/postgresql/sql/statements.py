@@ -11,7 +11,9 @@ from functools import lru_cache
 from typing import Final
 
 from raftlog.backends.large_statements import may_be_large
+from raftlog.backends.postgresql.sql import session_effects
 from raftlog.backends.postgresql.sql.rewriting import is_rewritten
+from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
 from raftlog.backends.statements import KINDS, StatementKind
 from raftlog.state_machine.tokens import TokenKind, Words, postgresql_statements, postgresql_tokens
 
@@ -106,6 +108,8 @@ class StatementInfo:
     names_in_values: bool = False  # it sets or reads a setting, perhaps with a name from its parameters
     sets_context: bool = False  # it may change a setting
     is_local: bool = False  # that setting ends with the transaction
+    effects: SessionEffects = NO_EFFECTS  # of its own text
+    names_in_code: frozenset[str] = frozenset()  # like `words`, for the body of a DO
     names_read_only: bool = False  # it may read or set the transaction's access mode
     names_temporary: bool = False  # it may create a temporary object
     is_rewritten: bool = False  # see rewriting.py
@@ -139,6 +143,8 @@ def describe(sql: str) -> StatementInfo:
     kind = _kind(word, words)
     is_notifying = kind is not StatementKind.SCHEMA and is_rewritten(words)
     begin = _BEGIN.fullmatch(_phrase(words)) if kind is StatementKind.BEGIN else None
+    is_definition = kind is StatementKind.SCHEMA and not (word == "SELECT" or words.has(("TABLE",)))
+    effects = NO_EFFECTS if is_definition else session_effects.of_statement(words)
     return StatementInfo(
         kind=kind,
         word=word,
@@ -153,7 +159,11 @@ def describe(sql: str) -> StatementInfo:
         inserts_into=words.insert_target() if word == "INSERT" else None,
         names_in_values=words.has(("SET_CONFIG", "CURRENT_SETTING"), ("(",))
         and any(token.text.startswith("%") for token in tokens),
-        sets_context=kind is StatementKind.SESSION or words.has(("SET_CONFIG",), ("(",)),
+        sets_context=kind is StatementKind.SESSION
+        or words.has(("SET_CONFIG",), ("(",))
+        or Effect.SETTING in effects.flags,
+        effects=effects,
+        names_in_code=frozenset(session_effects.names_in(sql) if word == "DO" else ()),
         is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
         names_read_only=(word == "SET" and words.has(("READ",), ("ONLY",)))
         or any(token.text.lower() == "transaction_read_only" for token in tokens),
