@@ -292,3 +292,41 @@ def test_no_value_of_a_sequence_is_repeated_after_a_failover(cluster, victim):
     other.manage("raft", "transfer", primary.node_id)
     assert cluster.wait_for_primary() is primary
     assert application.run(draw)[0][0] > highest > after
+
+
+@LONG
+@pytest.mark.parametrize("how", ["kill", "stop"])
+def test_a_transaction_whose_server_has_failed_raises_primary_lost_before_there_is_a_new_primary(cluster, how):
+    primary, follower, other = roles(cluster)
+    application = cluster.applications[follower]
+    application.run("BEGIN", COUNT)
+    getattr(primary.server, how)()
+    assert application.ask(COUNT)["error"].startswith("PrimaryLost")
+    recover(cluster, other)
+
+
+INTERRUPTED = f"""
+from unittest.mock import patch
+from django.db import connection
+from raftlog.client.propose import EntryProposal
+propose = EntryProposal.propose
+
+def interrupt(self):
+    EntryProposal.propose = propose
+    raise KeyboardInterrupt
+
+EntryProposal.propose = interrupt
+with patch("raftlog.backends.postgresql.interruption.TIMEOUT", 120), connection.cursor() as cursor:
+    try:
+        cursor.execute("{COUNT}")
+    except KeyboardInterrupt:
+        cursor.execute("SELECT count(*) FROM bank_account, pg_prepared_xacts, pg_backend_pid()")
+        print(cursor.fetchall())
+"""
+
+
+@LONG
+def test_a_process_that_is_interrupted_as_it_proposes_has_the_log_abort_its_transaction(cluster):
+    _, follower, other = roles(cluster)
+    assert follower.shell(INTERRUPTED) == "[(0,)]"
+    recover(cluster, other)
