@@ -111,8 +111,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def connect(self) -> None:
         super().connect()
         if self._is_replicated:  # what Django and the receivers of connection_created did, they would do again
-            router = self.local_transaction.router
-            router.has_own_state = router.is_pid_known = False
+            self.local_transaction.router.has_own_state = False
 
     @property
     def _is_lost(self) -> bool:
@@ -185,6 +184,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if self.connection is not None and self.pool:  # the pool sees only whether the server has a transaction open
             with contextlib.suppress(psycopg.Error):
                 self.connection.rollback()
+            self.local_transaction.router.is_pid_known = False  # its next user has not asked
             if self.connection.closed:  # the pool replaces it, without ending raftlog's part of it
                 self.connection.interceptor.close()
         super()._close()  # type: ignore[misc]

@@ -313,7 +313,8 @@ class StatementInterceptor(Transaction):
             self._change_schema(call._replace(info=replace(info, kind=StatementKind.SCHEMA)))
         elif not (self._may_be_large(call) and self._run_limited(call)):
             self._send_call(self.session, call)
-        if any("advisory" in name for name in info.calls):  # it guards things outside the database
+        has_first_lock = Effect.LOCK in self.session_effects and not self.session.has_lock  # perhaps from a function
+        if has_first_lock or any("advisory" in name for name in info.calls):  # it guards things outside the database
             self.confirm_lock()
 
     def _change_session(self, call: Call) -> None:

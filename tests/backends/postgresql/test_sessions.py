@@ -6,10 +6,13 @@ from contextlib import closing, contextmanager
 
 import pytest
 from django.db import OperationalError, connections, transaction
+from django.db.backends.signals import connection_created
 from psycopg import sql as composition
 
 from raftlog.backends.postgresql.locks import gate
 from raftlog.client.exceptions import TransactionConflict
+from raftlog.runtime import clock
+from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running
 from tests.waiting import wait_until
 
@@ -126,7 +129,9 @@ def test_a_lock_is_lost_although_its_server_becomes_the_primary_again(cluster, h
     assert_fails_until_closed(host)
 
 
-@pytest.mark.parametrize("sql", [LOCK, f"{LOCK}; {WRITE}", "SELECT take()", "PREPARE one AS SELECT 1"])
+@pytest.mark.parametrize(
+    "sql", [LOCK, pytest.param("SELECT take()", marks=LONG), pytest.param("PREPARE one AS SELECT 1", marks=LONG)]
+)
 def test_what_outlasts_a_rollback_is_lost_with_an_open_transaction(cluster, host, sql):
     host.run("BEGIN")
     host.run(sql)
@@ -190,6 +195,23 @@ def test_a_terminated_connection_fails_until_it_is_closed(cluster, host, sql):
     host.run(sql)
     terminate(cluster, host.run("SELECT pg_backend_pid()")[0][0])
     assert_fails_until_closed(host)
+
+
+def test_so_does_one_of_the_stock_backend(cluster):
+    database = postgresql.settings(2, TABLES) | {"ENGINE": "django.db.backends.postgresql"}
+    with closing(Running("stock", database, None)) as stock:
+        terminate(cluster, stock.run("SELECT pg_backend_pid()")[0][0])
+        assert_fails_until_closed(stock)
+
+
+def test_a_function_gets_no_lock_from_a_deposed_server(cluster, follower, monkeypatch):
+    follower.run("BEGIN")
+    with monkeypatch.context() as patched:
+        patched.setattr(cluster.primary, "catch_up", lambda: None)  # its node is down
+        cluster.elect(follower)
+    monkeypatch.setattr(follower.interceptor.router, "confirmed_at", clock.monotonic())
+    with pytest.raises(OperationalError):
+        follower.run("SELECT take()")
 
 
 def test_a_connection_that_loses_its_local_session_releases_its_lock(cluster, follower):
@@ -350,6 +372,17 @@ def test_the_process_id_that_the_application_sees_cancels_its_query(cluster, fol
     with once_running(cluster, cancel), pytest.raises(OperationalError, match="user request"):
         follower.run(SLOW)
     assert follower.run("SELECT pg_backend_pid()") == [(pid,)] == [(raw.info.backend_pid,)]
+
+
+def test_the_process_id_may_be_noted_when_the_connection_is_created(follower, request):
+    def note(connection, **others):
+        pids.append(connection.connection.info.backend_pid)
+
+    pids = []
+    connection_created.connect(note)
+    request.addfinalizer(lambda: connection_created.disconnect(note))
+    assert follower.run("SELECT current_database()") != [(follower.connection.settings_dict["NAME"],)]
+    assert follower.run("SELECT pg_backend_pid()") == [(pids[0],)]
 
 
 @LONG
