@@ -18,7 +18,7 @@ from django.db import connections
 from raftlog.backends.postgresql.locks.gate import Gate
 from raftlog.backends.postgresql.pooling import node_parameters, published_address
 from raftlog.backends.postgresql.schema.setup import own_schema
-from raftlog.backends.postgresql.sessions import WatchedConnection
+from raftlog.backends.postgresql.watched import WatchedConnection
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.consensus.raft import Raft
@@ -65,9 +65,9 @@ class PrimaryKeeper(Component):
         self._parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
         self._address = published_address(settings.database)
         self._log = ServerLog(service, timeout=1.0)
-        self._gate: Gate | None = None
+        self._connection: WatchedConnection | None = None
+        self._gate: Gate | None = None  # on that connection
         self._own = ""  # the schema of raftlog's tables
-        self._checked_at = 0.0
         self._problem = ""
         self._leads_since = 0, 0.0  # the last term in which it was ready to take over, and when that began
         self._drain_at = 0.0  # the earliest time for the next attempt to drain, because new transactions run in between
@@ -131,20 +131,20 @@ class PrimaryKeeper(Component):
             self._disconnect()
 
     def _disconnect(self) -> None:
-        if self._gate is not None:
-            self._gate.connection.close()
-            self._gate = None
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = self._gate = None
 
-    def _check_server_timeout(self) -> None:
-        if clock.monotonic() - self._checked_at > SERVER_TIMEOUT:
-            raise psycopg.OperationalError(f"it has not answered for {SERVER_TIMEOUT:g} s")
+    def _restart_timeout(self) -> None:
+        if self._connection is not None:
+            self._connection.expire_in(SERVER_TIMEOUT)
 
     def _check(self) -> bool:
         """Do what is due. Returns whether the primary is about to change."""
-        self._checked_at = clock.monotonic()
+        self._restart_timeout()
         if self._gate is None:
-            connection = self._connect()
-            connection.watch = self._check_server_timeout
+            connection = self._connection = self._connect()
+            self._restart_timeout()
             self._gate, self._own = Gate(connection), quoted(own_schema(connection.cursor()))
         gate, before = self._gate, self.primary
         sql = f"SELECT versions FROM {self._own}.raftlog_appliedindex {CURRENT_ROW}"
@@ -203,7 +203,7 @@ class PrimaryKeeper(Component):
         except RaftlogError:
             return False
         finally:
-            self._checked_at = clock.monotonic()
+            self._restart_timeout()
         return True
 
 

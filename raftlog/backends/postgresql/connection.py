@@ -15,9 +15,11 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql.interceptor import CLOSED, StatementInterceptor
-from raftlog.backends.postgresql.sessions import Session, WatchedConnection
+from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
+from raftlog.backends.postgresql.watched import WatchedConnection
 from raftlog.client.exceptions import NotReplicable
+from raftlog.client.waits import Wait, WaitEvent
 
 
 class GuardedCursor:
@@ -158,7 +160,10 @@ class Connection(WatchedConnection):
         if interceptor is not None and not interceptor.internal_depth and self is not interceptor.connection:
             with interceptor.internal():
                 interceptor.router.keep_busy(interceptor.local)
-        return super().wait(gen, *arguments, **keywords)
+        if self.watch is None:
+            return super().wait(gen, *arguments, **keywords)
+        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid)):
+            return super().wait(gen, *arguments, **keywords)
 
     def _check_open(self) -> None:
         if self.closed:

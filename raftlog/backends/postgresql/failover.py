@@ -14,8 +14,7 @@ from psycopg import errors, pq
 from psycopg.conninfo import make_conninfo
 
 from raftlog.backends.postgresql.pooling import direct_parameters, parameters_for
-from raftlog.backends.postgresql.sessions import WatchedConnection
-from raftlog.runtime import clock
+from raftlog.backends.postgresql.watched import WatchedConnection
 
 TIMEOUT: Final = 2  # seconds in which a running server accepts a connection, and then answers
 _TIME_LIMITS: Final = ("25P03", "25P04")  # idle_in_transaction_session_timeout and transaction_timeout
@@ -67,11 +66,5 @@ def _is_running(parameters: dict[str, Any]) -> bool:
 
 def _uptime(connection: WatchedConnection, epoch: int) -> float:
     """Return the seconds since the server started. Raises psycopg.Error unless it is the primary of this epoch."""
-    deadline = clock.monotonic() + TIMEOUT
-
-    def watch() -> None:
-        if clock.monotonic() > deadline:
-            raise psycopg.OperationalError(f"the server has not answered for {TIMEOUT} s")
-
-    connection.watch = watch
+    connection.expire_in(TIMEOUT)
     return float(connection.execute(_UPTIME.format(epoch).encode(), prepare=False).fetchall()[0][0])

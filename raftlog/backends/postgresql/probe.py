@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import re
 import secrets
-import selectors
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
 import psycopg
-from psycopg import pq
+from psycopg import errors
 
 from raftlog.backends.postgresql.locks import gate
-from raftlog.runtime import clock
+from raftlog.backends.postgresql.watched import WatchedConnection
 from raftlog.state_machine.metadata.applied import CURRENT_ROW
 from raftlog.state_machine.transactions.table_schema import quoted
 
@@ -24,6 +23,9 @@ TIMEOUT: Final = 2  # seconds to connect, and again to commit
 APPLICATION_NAME: Final = "raftlog probe"
 
 _LOCK_KEY: Final = secrets.randbits(31)  # random, so that no other role can keep this process's probes waiting
+_PROBE: Final = """
+BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL statement_timeout = 0;
+SELECT raftlog.probe({}, {}); COMMIT"""
 _CAUSES: Final = {"53100": "disk_full", "53200": "no_prepared_transactions", gate.BEHIND: "behind", "55P03": "timeout"}
 # libpq gives no SQLSTATE for a connection that failed. In other languages, only the text names this cause.
 _NO_CONNECTIONS: Final = re.compile("too many (clients|connections)|remaining connection slots")
@@ -89,39 +91,19 @@ def try_commit(parameters: dict[str, Any], min_index: int) -> Failure | None:
     """
     parameters = parameters | {"connect_timeout": TIMEOUT, "application_name": APPLICATION_NAME, "autocommit": True}
     try:
-        connection = psycopg.connect(**parameters)
+        connection = WatchedConnection.connect(**parameters)
     except psycopg.Error as error:
         text = _first_line(error).removeprefix("connection failed: ")
         return Failure("no_connections" if _NO_CONNECTIONS.search(text) else "unreachable", text)
     with closing(connection):
+        connection.expire_in(TIMEOUT)  # the server's own timeouts do not apply to a commit
         try:
-            _run(
-                connection,
-                "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL statement_timeout = 0; "
-                f"SELECT raftlog.probe({_LOCK_KEY}, {min_index}); COMMIT",
-            )
-        except TimeoutError:
+            psycopg.Cursor(connection).execute(_PROBE.format(_LOCK_KEY, min_index).encode(), prepare=False)
+        except errors.ConnectionTimeout:
             return Failure("timeout", f"a commit did not finish within {TIMEOUT} s")
         except psycopg.Error as error:
             return Failure(_CAUSES.get(error.sqlstate or "", "error"), _first_line(error))
     return None
-
-
-def _run(connection: psycopg.Connection[Any], sql: str) -> None:
-    """Like execute(), but raise TimeoutError after TIMEOUT. The server's own timeouts do not apply to a commit."""
-    pgconn, encoding, deadline = connection.pgconn, connection.info.encoding, clock.monotonic() + TIMEOUT
-    pgconn.send_query(sql.encode(encoding))
-    with selectors.DefaultSelector() as selector:
-        selector.register(pgconn.socket, selectors.EVENT_READ)
-        while True:
-            while pgconn.is_busy():
-                if not selector.select(deadline - clock.monotonic()):
-                    raise TimeoutError
-                pgconn.consume_input()
-            if (result := pgconn.get_result()) is None:
-                return
-            if result.status == pq.ExecStatus.FATAL_ERROR:
-                raise psycopg.errors.error_from_result(result, encoding)
 
 
 def _first_line(error: psycopg.Error) -> str:

@@ -9,14 +9,13 @@ A session belongs to its connection's thread. The caches need no lock, because e
 
 from __future__ import annotations
 
-import selectors
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from math import inf
 from typing import Any, Final
 
 import psycopg
-from psycopg import errors, waiting
+from psycopg import errors
 from psycopg.adapt import AdaptersMap
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
@@ -27,10 +26,8 @@ from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, start_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
 from raftlog.backends.postgresql.sql.session_effects import Effect
-from raftlog.client.waits import Wait, WaitEvent
 from raftlog.runtime import clock
 
-WATCH_INTERVAL: Final = 0.5  # seconds
 CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views
 MAX_DATABASES: Final = 16  # a test process sees many
 FIRST_OWN_OID: Final = 16_384
@@ -57,56 +54,6 @@ _OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname 
 
 # By Session.database: the schema's version, its catalog, and when a session last saw that version.
 _catalogs: dict[str, tuple[int, Catalog, float]] = {}
-
-
-class WatchedConnection(psycopg.Connection[Any]):
-    """Calls `watch` now and then while it waits for the server. If that raises, the connection is closed."""
-
-    watch: Callable[[], None] | None = None
-
-    def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
-        if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
-            gen = self._reading(gen)
-        if self.watch is None:
-            return super().wait(gen, *arguments, **keywords)
-        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid)):
-            return super().wait(self._watched(gen, self.watch), *arguments, **keywords)
-
-    def _reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
-        """Read while waiting to write. During COPY FROM, the server stops reading until its captured rows are read."""
-        ready = None
-        while True:
-            try:
-                wanted = gen.send(ready)
-            except StopIteration as end:
-                return end.value
-            ready = yield wanted | waiting.Wait.R
-            if wanted == waiting.Wait.W and ready & waiting.Ready.R:
-                self.pgconn.consume_input()
-                self.pgconn.is_busy()  # calls the notice handler
-                ready &= waiting.Ready.W
-
-    def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
-        due, ready = clock.monotonic() + WATCH_INTERVAL, None
-        while True:
-            try:
-                wanted = gen.send(ready)
-            except StopIteration as end:
-                return end.value
-            ready = yield wanted
-            if clock.monotonic() > due and not self._is_ready(wanted):
-                try:
-                    watch()
-                except Exception:
-                    self.pgconn.finish()
-                    raise
-                due = clock.monotonic() + WATCH_INTERVAL
-
-    def _is_ready(self, wanted: waiting.Wait) -> bool:
-        """Ask the socket itself, because psycopg before 3.2.11 also reports it as ready when a wait has timed out."""
-        with selectors.DefaultSelector() as selector:
-            selector.register(self.pgconn.socket, wanted)
-            return bool(selector.select(0))
 
 
 class _OwnCursor(psycopg.Cursor[Any]):

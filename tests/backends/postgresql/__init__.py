@@ -61,6 +61,7 @@ def settings(number: int, tables: str = "", isolation: str = "", **options) -> d
         _made.append(name)
     with connect({**server, "NAME": name}) as raw:
         roll_back_prepared(raw)
+        raw.execute("ALTER DEFAULT PRIVILEGES REVOKE ALL ON TABLES FROM PUBLIC")  # these outlast the schemas
         raw.execute(
             "DO $$ DECLARE made name; BEGIN FOR made IN SELECT nspname FROM pg_namespace WHERE nspname !~ '^pg_' "
             "AND nspname <> 'information_schema' LOOP EXECUTE format('DROP SCHEMA %I CASCADE', made); END LOOP; "

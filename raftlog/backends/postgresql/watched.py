@@ -1,0 +1,74 @@
+"""A psycopg connection that does not wait forever for a server that has gone silent."""
+
+from __future__ import annotations
+
+import selectors
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+import psycopg
+from psycopg import errors, waiting
+from psycopg.pq import TransactionStatus
+
+from raftlog.runtime import clock
+
+WATCH_INTERVAL: Final = 0.5  # seconds
+
+
+class WatchedConnection(psycopg.Connection[Any]):
+    """Calls `watch` now and then while it waits for the server. If that raises, the connection is closed."""
+
+    watch: Callable[[], None] | None = None
+
+    def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
+        if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
+            gen = self._reading(gen)
+        if self.watch is not None:
+            gen = self._watched(gen, self.watch)
+        return super().wait(gen, *arguments, **keywords)
+
+    def expire_in(self, seconds: float) -> None:
+        """Raise errors.ConnectionTimeout from a statement that still waits after this time."""
+        deadline = clock.monotonic() + seconds
+
+        def watch() -> None:
+            if clock.monotonic() > deadline:
+                raise errors.ConnectionTimeout(f"the server has not answered for {seconds:g} s")
+
+        self.watch = watch
+
+    def _reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+        """Read while waiting to write. During COPY FROM, the server stops reading until its captured rows are read."""
+        ready = None
+        while True:
+            try:
+                wanted = gen.send(ready)
+            except StopIteration as end:
+                return end.value
+            ready = yield wanted | waiting.Wait.R
+            if wanted == waiting.Wait.W and ready & waiting.Ready.R:
+                self.pgconn.consume_input()
+                self.pgconn.is_busy()  # calls the notice handler
+                ready &= waiting.Ready.W
+
+    def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
+        due, ready = clock.monotonic() + WATCH_INTERVAL, None
+        while True:
+            try:
+                wanted = gen.send(ready)
+            except StopIteration as end:
+                return end.value
+            ready = yield wanted
+            if clock.monotonic() > due and not self._is_ready(wanted):
+                try:
+                    watch()
+                except Exception:
+                    self.pgconn.finish()
+                    raise
+                due = clock.monotonic() + WATCH_INTERVAL
+
+    def _is_ready(self, wanted: waiting.Wait) -> bool:
+        """Ask the socket itself, because psycopg before 3.2.11 also reports it as ready when a wait has timed out."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.pgconn.socket, wanted)
+            return bool(selector.select(0))
