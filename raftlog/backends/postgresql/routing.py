@@ -90,7 +90,7 @@ class Router:
         self._is_copied = True  # whether the other session has them too
         self._must_copy = False  # whether they are known to differ, which a function in C does not show
         self._primary: Primary | None = None  # of the latest transaction
-        self._has_lost_remote_state = False
+        self._has_given_up_state = False
         self._sets_idle_timeout = False  # whether a statement has ever set idle_session_timeout
         self._is_cancelled = False  # since begin() was called. Any thread may set it
 
@@ -106,7 +106,7 @@ class Router:
     @property
     def has_lost_state(self) -> bool:
         """Whether the connection is closed, and a new one would lack something that the application relies on."""
-        has_state = self.has_own_state or self.local.is_pinned or self._has_lost_remote_state
+        has_state = self.has_own_state or self.local.is_pinned or self._has_given_up_state
         return has_state and self.local.connection.closed
 
     @property
@@ -189,6 +189,11 @@ class Router:
             self.last.has_ended()
             self._require_pin(self._look_up())
 
+    def give_up_state(self) -> None:
+        """Close the connection, and keep it from being replaced until the application has closed it too."""
+        self._has_given_up_state = True
+        self.local.connection.close()
+
     def has_lost_pid(self) -> bool:
         """Return whether the session whose process ID the application knows has ended."""
         return self.is_pid_known and self._remote is not None and self._remote.has_ended()
@@ -267,7 +272,7 @@ class Router:
     def close(self) -> None:
         remote, self._remote, self.last = self._remote, None, self.local
         if remote is not None:
-            self._has_lost_remote_state |= remote.is_pinned
+            self._has_given_up_state |= remote.is_pinned
             remote.connection.close()
 
     def _look_up(self) -> Primary | None:
@@ -336,11 +341,11 @@ class Router:
         """Leave a session that is lost, or whose server is no longer the primary."""
         remote = self._remote
         assert remote is not None
-        self._has_lost_remote_state |= remote.is_pinned or (self._newest is remote and self._must_copy)
+        self._has_given_up_state |= remote.is_pinned or (self._newest is remote and self._must_copy)
         self._remote, self._newest, self.last = None, self.local, self.local
         vars(remote.connection).pop("interceptor", None)
         remote.connection.close()
-        if self._has_lost_remote_state:
+        if self._has_given_up_state:
             self.local.connection.close()  # the application must not continue without what that session had
 
     def _forward_notice(self, notice: Diagnostic) -> None:

@@ -205,8 +205,11 @@ class Transaction(BaseTransaction):
         if isinstance(error, psycopg.Error) and (is_lost or self._is_failover(error)):
             reason = f"the transaction has ended with its primary: {str(error).strip()}"
             death = PrimaryLost(f"{reason}. Nothing was changed; retry")
+        had_lock = self.session.has_lock  # the transaction may have released it, which a rollback does not undo
         self.die(death)
         if isinstance(death, PrimaryLost):
+            if had_lock:
+                self.router.give_up_state()
             self._death = death = self._after_failover(death)
         effects.note_error(death)
         if isinstance(death, psycopg.Error):  # it was ended on purpose, which on one server ends the connection

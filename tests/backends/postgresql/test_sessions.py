@@ -121,6 +121,22 @@ def test_no_statement_succeeds_once_the_lock_is_lost(cluster, host, first, monke
         host.run(first)
 
 
+def test_an_unlock_is_not_repeated_on_the_next_primary(cluster, follower, monkeypatch):
+    """It would return false there, on a connection that works."""
+    monkeypatch.setattr(gate.Gate, "close", lambda self: None)  # as if the old primary's node were cut off
+    follower.run(LOCK)
+
+    def read_index():
+        if cluster.primary is not follower and not directly(cluster, "SELECT FROM pg_locks WHERE objid = 7"):
+            cluster.elect(follower)
+        return 0
+
+    monkeypatch.setattr(follower, "read_index", read_index)
+    with pytest.raises(OperationalError, match="has lost a session"):
+        follower.run("SELECT pg_advisory_unlock(7)")
+    assert_fails_until_closed(follower)
+
+
 def test_a_lock_is_lost_although_its_server_becomes_the_primary_again(cluster, host, monkeypatch):
     monkeypatch.setattr(gate.Gate, "end_advisory_locks", lambda self: None)
     host.run(LOCK)
