@@ -39,6 +39,7 @@ CLIENT_FAULTS: Final = ("kill_client", "pause_client", "pause_holder")
 CLOCK_ERRORS: Final = (-3600.0, -600.0, 600.0, 3600.0, 10 * 365 * 86400.0)
 # How long a node may continue with an fsync that fails, while the cluster takes writes. Seconds.
 MUST_STOP_WITHIN: Final = 20.0
+EXITS_WITHIN: Final = 5.0  # seconds from a failed start to the end of the process
 
 
 @dataclass(eq=False)
@@ -353,12 +354,26 @@ class Nemesis:
             if self._has(node.node_id, "disk_full") and "is not running: DiskFull" in node.output(6):
                 self._down.add(node.node_id)  # the node cannot start on a full disk: start it again when there is room
                 continue
+            if self._started_without_server(node):
+                if not self._has(node.node_id, "server_killed"):
+                    self._restart(node.node_id)  # as its supervisor would
+                continue
             if node.node_id not in self._must_stop:
                 self.found.append(_ended_by_itself(node, code))
             elif code == 0:
                 self.found.append(f"node {node.node_id} ended with exit code 0 though its fsync failed")
             self._restart(node.node_id)
         self.found.extend(self._clients.look_for_the_dead())
+
+    def _started_without_server(self, node: NodeProcess) -> bool:
+        """A node refuses to start while its database is down, and a slow start can last into the next round."""
+        has_lost_server = any(
+            self._family(strike.kind) == "server_killed"
+            and node.node_id in strike.victims
+            and (not strike.ended_at or clock.monotonic() < strike.ended_at + EXITS_WITHIN)
+            for strike in self.strikes
+        )
+        return has_lost_server and "is not running: OperationalError" in node.output(6)
 
     def await_stops(self, proceed: Callable[[], None], is_progress_since: Callable[[float], bool]) -> None:
         """A node whose fsync fails must stop at its next write. Wait for that, and start it again."""
