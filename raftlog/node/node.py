@@ -403,7 +403,7 @@ class Node:
         machine.on_queued = self._keeper.on_change = runner.wake
         yield from (self._keeper, runner)
         yield PrimaryProbe(self.settings, service, self._keeper, self._ask_member)
-        yield PrimaryReview(service, self._ask_member)
+        yield PrimaryReview(service, self._keeper, self._ask_member)
 
     def _ask_member(self, node_id: str, name: str, arguments: dict[str, Any], timeout: float) -> Any:
         """Send a request to a peer or, without a connection and a timeout, to one of this node's components."""

@@ -104,5 +104,5 @@ class PrimaryProbe(Component):
         others_can_commit = True  # a host that cannot ask the leader must assume that it is the one at fault
         if leader_id := self._state.raft.leader_id:
             with suppress(RaftlogError, OSError):
-                others_can_commit = self._ask(leader_id, REPORT_REQUEST, {}, PEER_TIMEOUT)
+                others_can_commit = self._ask(leader_id, REPORT_REQUEST, {"server": server}, PEER_TIMEOUT)
         self._failure = CommitFailure(server, failure.cause, failure.text, others_can_commit)

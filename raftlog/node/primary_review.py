@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.cluster.ask import PEER_TIMEOUT, in_parallel
 from raftlog.consensus.raft import Raft
 from raftlog.log_fields import log_fields
-from raftlog.node.primary import ADDRESS_REQUEST
+from raftlog.node.primary import ADDRESS_REQUEST, PrimaryKeeper
 from raftlog.node.primary_probe import PROBE_REQUEST, REPORT_REQUEST, SURVEY_TIMEOUT
 from raftlog.runtime import clock
 from raftlog.runtime.component import AskPeer, Component, request
@@ -76,9 +76,9 @@ class Survey(NamedTuple):
 class PrimaryReview(Component):
     """Runs the `primary-review` thread. Each field is replaced atomically. `ask` also reaches this node."""
 
-    def __init__(self, service: RaftServer, ask: AskPeer) -> None:
+    def __init__(self, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
         super().__init__(service.state.raft.node_id, service.died)
-        self._service, self._state, self._ask = service, service.state, ask
+        self._state, self._keeper, self._ask = service.state, keeper, ask
         self._backoff = MoveBackoff()
         self._last_commit_seen_at = -inf  # when a survey last found a voter that can commit on this host's server
         self._ineligible_until = -inf
@@ -94,7 +94,9 @@ class PrimaryReview(Component):
     @request(REPORT_REQUEST)
     def _receive_report(self, arguments: dict[str, Any]) -> bool:
         """Start a survey. Returns whether a recent one found any voter that can commit on this host's server."""
-        self.wake()
+        # A late report about the previous primary must not deprive this one of its grace period.
+        if arguments["server"] == self._node_id or not self._keeper.is_primary:
+            self.wake()
         return clock.monotonic() - self._last_commit_seen_at < RESULT_LIFETIME
 
     @request(MOVE_REQUEST)

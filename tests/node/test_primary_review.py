@@ -5,7 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.node.primary_review import MoveBackoff, Survey, _hand_over
+from raftlog.node.primary_probe import REPORT_REQUEST
+from raftlog.node.primary_review import MoveBackoff, PrimaryReview, Survey, _hand_over
 
 
 def moves_during(seconds, backoff=None, start=0):
@@ -34,6 +35,19 @@ def test_a_series_is_forgotten_once_the_primary_has_stayed():
     _, backoff = moves_during(500)
     start = round(backoff.allowed_at) + 61
     assert moves_during(30, backoff, start)[0] == [start, start + 5]
+
+
+@pytest.mark.parametrize(
+    ("is_primary", "server", "is_reviewed"), [(True, "a", True), (True, "b", False), (False, "b", True)]
+)
+def test_a_late_report_about_the_previous_primary_starts_no_survey(is_primary, server, is_reviewed):
+    """A leader that has not become the primary may be unable to, so any report concerns it."""
+    service = Mock()
+    service.state.raft.node_id = "a"
+    review = PrimaryReview(service, Mock(is_primary=is_primary), Mock())
+    review.wake = Mock()
+    review.requests()[REPORT_REQUEST]({"server": server})
+    assert review.wake.called == is_reviewed
 
 
 def survey_of(**committers):
