@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -79,7 +80,7 @@ def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_h
     (tmp_path / "alerts.yml").write_text(rules)
     check("promtool", "check", "rules", "--lint-fatal", tmp_path / "alerts.yml")
     reference = (ROOT / "docs/reference/metrics.md").read_text()
-    names = {word for word in rules.replace("(", " ").replace(")", " ").replace("[", " ").split() if "raftlog_" in word}
+    names = set(re.findall(r"raftlog_\w+", rules))
     assert [name for name in names if f"`{name}`" not in reference] == []
 
     values = {"has_leader": "1x200", "voters": "3x200", "voters_up": "3x100 2x100"}
