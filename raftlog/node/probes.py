@@ -108,7 +108,15 @@ class Probes:
         headers = dict(scope["headers"])
         if self._token:
             return hmac.compare_digest(headers.get(b"authorization", b"").removeprefix(b"Bearer "), self._token)
-        return (scope.get("client") or [""])[0] in LOOPBACK and FORWARDED.isdisjoint(headers)
+        return _is_from_this_host(scope) and FORWARDED.isdisjoint(headers)
+
+
+def _is_from_this_host(scope: Scope) -> bool:
+    """A connection to one of a host's own addresses comes from that address, which need not be a loopback address."""
+    client, server = scope.get("client"), scope.get("server")
+    if not client:
+        return False
+    return client[0] in LOOPBACK or (server is not None and client[0] == server[0])
 
 
 class SharedCall(Generic[Result]):

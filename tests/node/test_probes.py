@@ -33,6 +33,7 @@ async def request(application, path, client="10.9.8.7", method="GET", **headers)
 
     encoded = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
     scope = {"type": "http", "method": method, "path": path, "headers": encoded, "client": client and (client, 1)}
+    scope["server"] = ("10.0.0.1", 8000)
     await application(scope, None, send)
     return sent[0]["status"], sent[1]["body"].decode()
 
@@ -59,6 +60,8 @@ def test_a_drained_node_is_healthy_but_not_ready():
     [
         ("", {"client": "127.0.0.1"}, True),
         ("", {"client": "::1"}, True),
+        ("", {"client": "10.0.0.1"}, True),  # the address on which the node listens
+        ("", {"client": "10.0.0.1", "x_forwarded_for": "10.0.0.9"}, False),
         ("", {}, False),
         ("", {"client": None}, False),
         ("", {"authorization": "Bearer "}, False),
