@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 from django.core.files.storage import Storage
 
-from raftlog.backup.restore import Goal, archived_entries, choose_pieces
+from raftlog.backup.restore import Goal, archived_entries, choose_pieces, fetch_snapshot
 from raftlog.backup.store import BackupError, BackupStore, open_storage_named, snapshot_name, stores_of
 from raftlog.cluster.ask import ask
 from raftlog.conf import Settings
@@ -144,7 +144,7 @@ def verify_storage(
             f"there is no backup of {settings.cluster} in {alias}: make one with `raft backup --storage {alias}`"
         )
     snapshot, store = max(found, key=lambda each: each[0].made_at)
-    store.fetch(snapshot.name, directory / "snapshot")
+    fetch_snapshot(store, snapshot, directory / "snapshot", on_progress)
     header = verify_file(settings, directory / "snapshot", on_progress)
     keys = signing_keys(settings.backup_secrets)
     pieces = choose_pieces(store, snapshot.index, Goal(), keys)

@@ -21,14 +21,14 @@ from pathlib import Path
 
 from django.conf import settings as django_settings
 
-from raftlog.backup.archive import read_piece
+from raftlog.backup.archive import Piece, read_piece
 from raftlog.backup.empty import keep_database, move_directory, now_stamp
 from raftlog.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
 from raftlog.conf import Settings
 from raftlog.consensus.configuration import Configuration
 from raftlog.consensus.entries import FEATURE_VERSION, EntryBatch
-from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
+from raftlog.snapshots.file import Progress, SnapshotHeader, read_header, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.media import ATTACHMENT, check_root, unpack_files
 from raftlog.snapshots.unreplicated import inspect_database
@@ -121,9 +121,32 @@ def choose_pieces(store: BackupStore, snapshot_index: int, goal: Goal, keys: Key
 
 def _reaches(store: BackupStore, piece: StoredPiece, goal: Goal, keys: Keys) -> bool:
     """Whether the goal is a time within this piece."""
-    with store.opened(piece.name) as file:
-        last = read_piece(file, piece.name, keys).batches[-1]
+    last = _read(store, piece, keys).batches[-1]
     return goal.time is not None and last.runs[-1].log_time > goal.time
+
+
+def _read(store: BackupStore, stored: StoredPiece, keys: Keys) -> Piece:
+    """Raises BackupError, WrongSignature. A signature does not cover the name, by which pieces are chosen."""
+    with store.opened(stored.name) as file:
+        piece = read_piece(file, stored.name, keys)
+    first_index, last_index = piece.batches[0].first_index, piece.batches[-1].last_index
+    if (first_index, last_index) != (stored.first_index, stored.last_index):
+        raise BackupError(
+            f"{stored.name} contains the entries {first_index}-{last_index}, so it was renamed or overwritten with "
+            f"another file. Use another copy of it, or stop before it with --to-index {stored.first_index - 1}"
+        )
+    return piece
+
+
+def fetch_snapshot(store: BackupStore, stored: StoredSnapshot, path: Path, on_progress: Progress) -> None:
+    """Copy a stored backup to `path`, and check that it is the one that its name says. Raises RaftlogError."""
+    store.fetch(stored.name, path, on_progress)
+    header = read_header(path)
+    if (header.cluster_id, header.index) != (store.cluster_id, stored.index):
+        raise BackupError(
+            f"{stored.name} contains entry {header.index} of cluster {header.cluster_id}, so it was renamed or "
+            "overwritten with another file. Use another copy of it, or an older backup (--snapshot)"
+        )
 
 
 def archived_entries(
@@ -131,9 +154,8 @@ def archived_entries(
 ) -> Iterator[EntryBatch]:
     """The entries after the snapshot up to the goal. Raises BackupError, WrongSignature."""
     last_index, last_term = snapshot.index, snapshot.term
-    for name, *_ in pieces:
-        with store.opened(name) as file:
-            piece = read_piece(file, name, keys)
+    for stored in pieces:
+        name, piece = stored.name, _read(store, stored, keys)
         if piece.cluster_id != snapshot.cluster_id:
             raise BackupError(
                 f"{name} belongs to cluster {piece.cluster_id}, but the backup belongs to {snapshot.cluster_id}: keep "

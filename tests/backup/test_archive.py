@@ -124,6 +124,13 @@ def test_a_piece_of_another_history_is_refused(store, archived):
         restored(store, Goal(), term=3)
 
 
+def test_a_last_piece_that_is_a_copy_of_the_one_before_is_refused(store, save):
+    for first, last in ((6, 10), (11, 15)):
+        save(piece_name(first, last), encoded([batch(6)]))
+    with pytest.raises(BackupError, match=r"contains the entries 6-10, .* --to-index 10"):
+        restored(store, Goal())
+
+
 def test_a_piece_with_a_gap_is_refused(store, save):
     save(piece_name(6, 15), encoded([batch(6, count=3), batch(11, count=5)]))
     with pytest.raises(BackupError, match="cannot follow entry 8"):

@@ -39,6 +39,7 @@ from raftlog.backup.restore import (
     archived_entries,
     choose_pieces,
     choose_snapshot,
+    fetch_snapshot,
     refuse_data,
     refuse_unusable,
     restore,
@@ -107,7 +108,7 @@ def source(
     path = directory / f"{settings.data_dir.name}.{INCOMING}"
     try:
         with output.progress("fetch") as on_progress:
-            store.fetch(snapshot.name, path, on_progress)
+            fetch_snapshot(store, snapshot, path, on_progress)
         yield path, lambda header: archived_entries(store, pieces, header, goal, keys)
     finally:
         path.unlink(missing_ok=True)

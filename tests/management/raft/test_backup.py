@@ -86,6 +86,10 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
     with pytest.raises(CommandError, match="there is no backup other"):
         raft(*restore, "--snapshot", "other")
     assert "has the backup of entry 4" in raft(*restore, "--snapshot", name)
+    [path] = (tmp_path / "store").rglob(name)
+    path.rename(path.with_name(name.replace("4-", "9-")))
+    with pytest.raises(CommandError, match=r"contains entry 4 of cluster .* so it was renamed"):
+        raft("backup", "--storage", "backups", "--verify")
 
 
 @pytest.mark.parametrize(
