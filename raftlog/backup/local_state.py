@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +23,12 @@ from raftlog.locations import is_installed
 from raftlog.state_machine.files.media import is_configured, local_storages
 
 MAX_SHOWN: Final = 15  # names beside the database
-_NAMES_A_PATH: Final = re.compile(r"(?<!_COOKIE)_(DIR|DIRECTORY|FOLDER|PATH|ROOT)$")  # a cookie's is in a URL
+MAX_DEPTH: Final = 6  # of dictionaries and lists in a setting
+# The path of a cookie is in a URL.
+_NAMES_A_DIRECTORY: Final = re.compile(r"(^|(?<!COOKIE)_)(DIR|DIRECTORY|FOLDER|LOCATION|PATH|ROOT)(_|$)", re.IGNORECASE)
+_SQLITE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3")
+# These have functions of their own below, or name only what belongs to each host anyway.
+_CHECKED_OTHERWISE: Final = ("CACHES", "DATABASES", "LOGGING", "RAFTLOG", "STORAGES")
 _IS_THIS_HOST: Final = re.compile(r"\b(localhost|127\.0\.0\.1|unix:)")
 # What a deployment brings to every host.
 _IS_CODE: Final = re.compile(
@@ -36,12 +41,10 @@ def find_local_state(settings: Settings) -> list[str]:
     """Describe each thing that other hosts will not have. Raises OSError."""
     storages = _storage_locations()
     named = {
-        Path(value).absolute(): name
+        path: where
         for name in dir(django_settings)
-        if _NAMES_A_PATH.search(name)
-        and isinstance(value := getattr(django_settings, name), str | os.PathLike)
-        and os.path.isabs(value)
-        and os.path.isdir(value)
+        if name.isupper() and name not in _CHECKED_OTHERWISE
+        for path, where in _paths_in(getattr(django_settings, name), name, name, MAX_DEPTH)
     }
     database = connections[settings.database]
     file = Path(database.settings_dict["NAME"]).absolute() if database.vendor == "sqlite" else None
@@ -61,6 +64,20 @@ def find_local_state(settings: Settings) -> list[str]:
         more = f" and {len(names) - MAX_SHOWN} more" * (len(names) > MAX_SHOWN)
         found.append(f"files beside the database in {file.parent}: {', '.join(names[:MAX_SHOWN])}{more}")
     return [*found, *_local_services(settings)]
+
+
+def _paths_in(value: object, key: str, where: str, depth: int) -> Iterator[tuple[Path, str]]:
+    """Yield the directories and SQLite files that a setting names, each with its place, such as SEARCH['PATH']."""
+    if isinstance(value, Mapping) and depth:
+        for inner, each in value.items():
+            yield from _paths_in(each, str(inner), f"{where}[{inner!r}]", depth - 1)
+    elif isinstance(value, list | tuple) and depth:
+        for position, each in enumerate(value):
+            yield from _paths_in(each, key, f"{where}[{position}]", depth - 1)
+    elif isinstance(value, str | os.PathLike) and os.path.isabs(value) and (path := Path(value)) != path.parent:
+        is_directory = _NAMES_A_DIRECTORY.search(key) and os.path.isdir(path)
+        if is_directory or (path.suffix in _SQLITE_SUFFIXES and os.path.isfile(path)):
+            yield path, where
 
 
 def _storage_locations() -> list[Path]:
@@ -97,7 +114,8 @@ def _is_data(path: Path, settings: Settings) -> bool:
 
 def _local_services(settings: Settings) -> Iterator[str]:
     for alias, cache in django_settings.CACHES.items():
-        if cache.get("BACKEND") in IN_PROCESS_CACHES or _IS_THIS_HOST.search(str(cache.get("LOCATION"))):
+        location = str(cache.get("LOCATION"))
+        if cache.get("BACKEND") in IN_PROCESS_CACHES or os.path.isabs(location) or _IS_THIS_HOST.search(location):
             yield f"the cache {alias!r} ({cache['BACKEND'].rpartition('.')[2]})"
     if django_settings.SESSION_ENGINE.endswith(".file"):
         yield "sessions, which SESSION_ENGINE stores in files"

@@ -48,6 +48,21 @@ def test_files_beside_the_database_and_directories_in_the_settings_are_listed(ho
     ]
 
 
+def test_paths_inside_dictionaries_and_lists_are_listed(home, settings):
+    index, spool, queue = (home.parent / name for name in ("index", "spool", "queue.db"))
+    index.mkdir()
+    spool.mkdir()
+    queue.touch()
+    settings.SEARCH = {"default": {"PATH": index, "URL": "/search/"}, "other": {"path": "/"}}
+    settings.TASKS_OF_SHOP = [{"options": {"data_folder_in": str(spool)}, "filename": str(queue)}]
+    settings.TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "DIRS": [home.parent]}]
+    assert found(home) == [
+        f"files in {index} (SEARCH['default']['PATH'])",
+        f"files in {spool} (TASKS_OF_SHOP[0]['options']['data_folder_in'])",
+        f"files in {queue} (TASKS_OF_SHOP[0]['filename'])",
+    ]
+
+
 def test_local_storages_caches_and_other_databases_are_listed(home, settings):
     settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
     redis = "django.core.cache.backends.redis.RedisCache"
