@@ -22,6 +22,7 @@ from raftlog.aliases import same_database
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.conf import ENGINE_BASE_SETTINGS
 
+_APPS = ("raftlog", "raftlog.contrib.locks")  # `raft only-on-leader` and `raft lock` need the second
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
 
@@ -35,8 +36,10 @@ def _wrap(name: str) -> dict[str, Any]:
     found = {key: getattr(module, key) for key in dir(module) if key.isupper()}
     globals().update(found)  # a backend may read settings while it is imported
     apps = list(found.get("INSTALLED_APPS", []))
-    if not any(app == "raftlog" or app.startswith("raftlog.apps.") for app in apps):
-        found["INSTALLED_APPS"] = [*apps, "raftlog"]
+    for wanted in _APPS:
+        if not any(app == wanted or app.startswith(f"{wanted}.apps.") for app in apps):
+            apps.append(wanted)
+    found["INSTALLED_APPS"] = apps
     middleware = list(found.get("MIDDLEWARE", []))
     retries = os.environ.get("RAFTLOG_RETRY_CONFLICTS", "").lower() in ("true", "yes", "on", "1")
     first = RETRY_CONFLICTS if retries or RETRY_CONFLICTS in middleware else SERVICE_UNAVAILABLE

@@ -149,6 +149,6 @@ def test_settings_that_dynaconf_takes_over_are_wrapped_too(tmp_path, options):
     environment = os.environ | {"DJANGO_SETTINGS_MODULE": "raftlog.settings", "RAFTLOG_WRAPPED_SETTINGS": "app"}
     command = [sys.executable, "-m", "django", "shell", "-v0", "-c", show]
     assert subprocess.check_output(command, cwd=tmp_path, env=environment, text=True).split() == [
-        *("raftlog.backends.sqlite3.base", "django.contrib.contenttypes", "raftlog"),
+        *("raftlog.backends.sqlite3.base", "django.contrib.contenttypes", "raftlog", "raftlog.contrib.locks"),
         *("raftlog.middleware.ServiceUnavailableMiddleware", "django.middleware.common.CommonMiddleware"),
     ]
