@@ -42,19 +42,12 @@ class ReplicatedStorage(FileSystemStorage):
         ReadNotConfirmed: No leader has confirmed that this host's files are up to date.
         OSError: With ENOSPC, this host or a majority has no room for the file. Nothing was changed.
         InsideTransaction: A command has used the storage.
-        SuspiciousFileOperation: A symbolic link leads out of MEDIA_ROOT, or a write would follow one.
+        SuspiciousFileOperation: A write would follow a symbolic link. Reads follow them, as in FileSystemStorage.
     """
 
     is_replicated = True
 
     # Reading
-
-    def path(self, name: str) -> str:
-        path = super().path(name)
-        root = os.path.realpath(settings.MEDIA_ROOT if self._is_in_media_root() else self.location)
-        if "\0" not in path and not Path(os.path.realpath(path)).is_relative_to(root):
-            raise SuspiciousFileOperation(f"{path} leads out of {root} through a symbolic link. Remove the link")
-        return path
 
     def exists(self, name: str) -> bool:
         _wait_until_fresh()

@@ -232,14 +232,21 @@ def test_a_file_cannot_be_changed_in_place(storage, mode):
             call()
 
 
-def test_symbolic_links_are_not_followed(log, storage, tmp_path):
+def test_only_reads_follow_symbolic_links(log, storage, tmp_path):
     save(storage, "real/a")
     (tmp_path / "secret").write_text("secret")
     (log.hosts[0].root / "out").symlink_to(tmp_path)
     (log.hosts[0].root / "in").symlink_to("real")
-    for call in (storage.open, storage.delete, lambda name: save(storage, name)):
-        with pytest.raises(SuspiciousFileOperation):
-            call("out/secret")
+    (log.hosts[0].root / "linked").symlink_to(tmp_path / "secret")
+    for name in ("out/secret", "linked"):
+        with storage.open(name) as file:
+            assert (file.read(), storage.size(name), storage.exists(name)) == (b"secret", 6, True)
+        for call in (storage.delete, lambda name: storage.open(name, "wb")):
+            with pytest.raises(SuspiciousFileOperation):
+                call(name)
+    with pytest.raises(SuspiciousFileOperation):
+        save(storage, "out/secret")
+    assert (tmp_path / "secret").read_text() == "secret"
     with pytest.raises(SuspiciousFileOperation):
         save(storage, "in/b")
     assert len(log.entries) == 1

@@ -143,6 +143,17 @@ class Files(Component):
                 self._state.files.index = header.index
             self._state.files_applied(header.index, [])
 
+    def vacuum(self) -> None:
+        """Remove the names of deleted files from the catalog. Called by the apply thread. Raises SnapshotError."""
+        with self._lock:
+            try:
+                if self.problem:  # an entry may be half applied, and repeating it needs what _tidy() would free
+                    raise OSError(self.problem)
+                self._tidy()
+                self._machine.vacuum()
+            except (OSError, sqlite3.Error) as error:
+                raise SnapshotError(f"the catalog of files was not vacuumed: {error}. Try again later") from error
+
     def _main(self, set_status: Callable[[str], None]) -> None:
         state = self._state
         with self._own_root(), contextlib.closing(self._machine):

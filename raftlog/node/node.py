@@ -388,7 +388,7 @@ class Node:
         if backups is not None:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
         yield snapshots
-        yield Upkeep(service, machine)
+        yield Upkeep(service, machine, files)
         self._features = Features(service, machine)
         yield self._features
 

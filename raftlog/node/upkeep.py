@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.log_fields import log_fields
+from raftlog.node.files import Files
 from raftlog.runtime.component import Component, request
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.make import vendor_module
@@ -23,10 +24,10 @@ VACUUMING: Final = "its database is being vacuumed"
 class Upkeep(Component):
     """A vacuum runs on the apply thread, which has to pause for it anyway. Statements run on the `upkeep` thread."""
 
-    def __init__(self, service: RaftServer, machine: DatabaseStateMachine) -> None:
+    def __init__(self, service: RaftServer, machine: DatabaseStateMachine, files: Files) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
-        self._machine = machine
+        self._machine, self._files = machine, files
         self._vendor = vendor_module(machine.alias)
         self._lock = threading.Lock()  # guards the two fields below
         self._due: dict[UpkeepStatement, None] = {}  # in order. A node that catches up runs each only once
@@ -55,6 +56,7 @@ class Upkeep(Component):
         self._state.prefer_other_leader("busy", VACUUMING)
         try:
             before, after = self._vendor.vacuum(self._machine.alias, self._on_progress)
+            self._files.vacuum()
             result = {"bytes_before": before, "bytes": after, "error": ""}
             fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
             logger.info("%s: vacuumed the database from %d to %d bytes", self._node_id, before, after, extra=fields)

@@ -29,7 +29,7 @@ from raftlog.log_fields import log_fields
 from raftlog.snapshots.file import Attachment, SnapshotHeader
 from raftlog.state_machine.files.catalog import has_catalog, locked, open_catalog
 from raftlog.state_machine.files.change import CHUNK_BYTES, MAX_NAME_BYTES, TEMPORARY, name_error
-from raftlog.state_machine.files.media import Media, is_configured, local_storages
+from raftlog.state_machine.files.media import Media, is_configured, is_placeholder, local_storages
 
 logger = logging.getLogger("raftlog.snapshots")
 
@@ -193,7 +193,7 @@ def _is_directory(catalog: sqlite3.Connection, table: str, name: bytes) -> bool 
 
 
 def _remove_others(media: Media, catalog: sqlite3.Connection) -> None:
-    """Delete what the cluster has deleted, and move aside what it never had."""
+    """Delete what the cluster has deleted, and move aside what it never had, except for links and placeholders."""
     emptied = []
     for name, found in media.walk():
         is_directory = stat.S_ISDIR(found.st_mode)
@@ -203,7 +203,7 @@ def _remove_others(media: Media, catalog: sqlite3.Connection) -> None:
             emptied.append(name)
         elif _is_directory(catalog, "old", name) is False or _is_temporary(name):
             media.remove(name)
-        else:
+        elif not (stat.S_ISLNK(found.st_mode) or is_placeholder(name)):
             media.move_aside(name)
     for name in reversed(emptied):
         media.remove(name)
@@ -233,16 +233,16 @@ def check_root(media: Media) -> None:
 
 
 def existing_files(media: Media) -> Iterator[tuple[bytes, os.stat_result]]:
-    """Yield what is in MEDIA_ROOT. Raises SnapshotError for anything that cannot be replicated, and OSError."""
+    """Yield what is in MEDIA_ROOT, except links to files. Raises SnapshotError if it cannot be replicated, OSError."""
     for name, found in media.walk():
-        if _is_temporary(name):
+        if _is_temporary(name) or (stat.S_ISLNK(found.st_mode) and not media.path(name).is_dir()):
             continue
         if name_error(name):
             raise SnapshotError(f"{media.path(name)} has a name of more than {MAX_NAME_BYTES} bytes: rename it")
         if not (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
             raise SnapshotError(
-                f"{media.path(name)} is a symbolic link or a special file, which cannot be replicated: replace it with "
-                "a copy, or remove it"
+                f"{media.path(name)} is a symbolic link to a directory or a special file, which cannot be replicated: "
+                "replace it with a copy, or remove it"
             )
         yield name, found
 

@@ -262,6 +262,16 @@ def test_the_digest_names_files_that_were_changed_by_their_paths(cluster):
     cluster["b"].manage("raft", "digest", timeout=120)
 
 
+@pytest.mark.long("scenarios")
+def test_raft_vacuum_removes_a_deleted_name_from_every_catalog(cluster):
+    assert cluster.shells["a"]("save('diagnosis.pdf', 'x'), storage.delete('diagnosis.pdf')") is None
+    cluster.wait_all_applied(120)
+    cluster["a"].manage("raft", "vacuum", "--noinput", timeout=120)
+    catalogs = [path for node in cluster for path in node.settings.data_dir.glob("files/catalog*")]
+    assert catalogs
+    assert [path for path in catalogs if b"diagnosis" in path.read_bytes()] == []
+
+
 def test_a_host_that_has_lost_its_media_root_says_so_makes_no_backup_and_is_repaired(cluster, tmp_path):
     assert cluster.shells["a"]("for number in range(3): save(f'kept/{number}', 'x')") is None
     before, node = same_media(cluster), cluster["c"]

@@ -100,7 +100,22 @@ def test_a_cluster_without_replicated_files_leaves_media_root_alone(tmp_path):
     assert (tree(target.root), target.exists) == ({"own": None}, False)
 
 
-def test_a_symbolic_link_is_not_adopted(tmp_path):
+def test_links_and_placeholders_stay_on_their_own_host(tmp_path):
+    source, target = Host(tmp_path / "a"), Host(tmp_path / "b")
+    (tmp_path / "picture").write_text("not an upload")
+    for host, name in ((source, "of a"), (target, "of b")):
+        host.root.mkdir()
+        (host.root / name).symlink_to(tmp_path / "picture")
+    (source.root / "upload").write_text("x")
+    (target.root / "empty").mkdir()
+    (target.root / "empty/.gitkeep").touch()
+    adopt_files(source.media, 1)
+    copy(source, 1, target)
+    assert sorted(tree(target.root)) == ["empty", "empty/.gitkeep", "of b", "upload"]
+    assert [target.local_change(name) for name in target.media.file_names()] == ["", "", ""]
+
+
+def test_a_symbolic_link_to_a_directory_is_not_adopted(tmp_path):
     host = Host(tmp_path)
     host.root.mkdir()
     (host.root / "link").symlink_to(host.data_dir)

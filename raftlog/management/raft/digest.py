@@ -38,6 +38,7 @@ from raftlog.cluster.entries import plain
 from raftlog.cluster.report import MemberStatus
 from raftlog.conf import Settings, load_settings
 from raftlog.management.output import ITEMS, Output, table
+from raftlog.state_machine.files.machine import UNKNOWN
 from raftlog.state_machine.files.media import is_configured
 
 FILES_TIMEOUT: Final = 600.0  # seconds for a node to look at each of its files
@@ -76,10 +77,12 @@ def show_files(files: dict[str, Any], output: Output) -> None:
         output.line(f"Files on {node_id} that were changed without the storage: {changed['count']:,}", style="bold red")
         for name, how in changed["first"]:
             output.line(f"  {name} {how}")
-    if files:
+    if any(how == UNKNOWN for changed in files.values() for _, how in changed["first"]):
+        output.line("To keep a file that was added, save it through the storage. Otherwise, remove it from that host.")
+    if any(how != UNKNOWN for changed in files.values() for _, how in changed["first"]):
         output.line(
-            "To keep a change, repeat it through the storage. To undo all of a host's, stop its node and run "
-            "`manage.py raft repair --database --from-peers`."
+            "To keep a removal or a change, repeat it through the storage. To restore all of a host's files, stop its "
+            "node and run `manage.py raft repair --database --from-peers`."
         )
 
 

@@ -16,9 +16,10 @@ from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.files.catalog import has_catalog, locked, open_catalog
 from raftlog.state_machine.files.change import FileChange, decode_change, name_error, parents_of
-from raftlog.state_machine.files.media import Media
+from raftlog.state_machine.files.media import Media, is_placeholder
 
 MISSING: Final = "is missing"
+UNKNOWN: Final = "was not saved through the storage"
 UPLOAD_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time, after which an unfinished upload is removed
 
 
@@ -132,12 +133,14 @@ class FileMachine:
 
     def local_change(self, name: bytes) -> str:
         """Say how the file `name` in MEDIA_ROOT differs from the catalog, or return "". Contents are not compared."""
+        if is_placeholder(name):
+            return ""
         sql = "SELECT size FROM files WHERE name = ? AND removed IS NULL AND content IS NOT NULL"
         known = self.exists and self._one(sql, name)
         if not stat.S_ISREG(self.media.mode_of(name)):
             return MISSING if known else ""
         if not known:
-            return "was not saved through the storage"
+            return UNKNOWN
         size = self.media.path(name).stat().st_size
         return "" if size == known[0] else f"has {size:,} bytes instead of {known[0]:,}"
 
@@ -153,6 +156,14 @@ class FileMachine:
         row = cursor.fetchone()
         cursor.close()
         return row
+
+    def vacuum(self) -> None:
+        """Rewrite the catalog and empty its WAL, which both keep the names of deleted files."""
+        if self.exists:
+            self._one("VACUUM")
+            is_blocked, _, _ = self._one("PRAGMA wal_checkpoint(TRUNCATE)")
+            if is_blocked:
+                raise sqlite3.OperationalError("another process is reading it")
 
     def purge(self, index: int) -> bool:
         """Free what only a snapshot from before `index` would need, and return whether nothing is left to free.

@@ -26,6 +26,8 @@ from raftlog.storage.access import own_as_directory
 from raftlog.storage.filesystem import RealFileSystem, sync_file
 
 DIRECTORY: Final = "files"  # in DATA_DIR
+# Files that only keep a directory in version control or hide its contents from that, and so arrive with the code.
+_PLACEHOLDERS: Final = frozenset({b".gitkeep", b".gitignore", b".hgkeep", b".keep", b".placeholder", b".empty"})
 
 _file_system = RealFileSystem()
 
@@ -41,6 +43,10 @@ def local_storages() -> Iterator[Any]:
 def is_configured() -> bool:
     """Return whether one of STORAGES is a ReplicatedStorage."""
     return any(hasattr(storage, "is_replicated") for storage in local_storages())
+
+
+def is_placeholder(name: bytes) -> bool:
+    return os.path.basename(name) in _PLACEHOLDERS
 
 
 class Media:

@@ -57,6 +57,18 @@ def test_what_one_host_has_in_the_way_is_moved_aside_and_decides_nothing(log, ho
     assert (len(host.notes), clean.notes) == (5, [])
 
 
+def test_a_vacuum_leaves_no_trace_of_a_deleted_name(log, host):
+    def has_trace():
+        return any(b"diagnosis" in path.read_bytes() for path in host.media.directory.glob("catalog*"))
+
+    log.do("save", b"diagnosis.pdf")
+    log.do("delete", b"diagnosis.pdf")
+    host.purge(len(log.entries))
+    assert has_trace()
+    host.vacuum()
+    assert not has_trace()
+
+
 def test_an_abandoned_upload_expires_and_its_space_is_freed(log, host):
     log.do("write", data=b"begun")
     assert host.purge(1)
