@@ -17,8 +17,10 @@ import contextlib
 import sqlite3
 import stat
 import uuid
+from collections.abc import Sequence
 from typing import Any
 
+from django.apps import AppConfig, apps
 from django.conf import settings as django_settings
 from django.core.management import call_command
 from django.db import connections
@@ -74,6 +76,14 @@ def count_files(settings: Settings) -> int:
         return 0
     check_root(media := Media(settings.data_dir, django_settings.MEDIA_ROOT))
     return sum(stat.S_ISREG(found.st_mode) for _, found in existing_files(media))
+
+
+def linked_files(settings: Settings) -> list[str]:
+    """Describe the symbolic links in MEDIA_ROOT, which adopt() would leave on this host. Raises OSError."""
+    if not is_configured():
+        return []
+    media = Media(settings.data_dir, django_settings.MEDIA_ROOT)
+    return [f"the symbolic link {media.path(name)}" for name, found in media.walk() if stat.S_ISLNK(found.st_mode)]
 
 
 def refuse_unlogged(alias: str) -> None:
@@ -132,7 +142,7 @@ def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) 
             "run `manage.py raft leave` to remove raftlog from it"
         )
     _drop_own_tables(alias)  # row versions from an earlier log would be ahead of the new log
-    _migrate_own_app(alias)
+    _migrate_own_apps(alias)
     machine = DatabaseStateMachine(alias)
     try:
         machine.apply(EntryBatch(1, [Run(1, 1, log_time)], [encode_configuration(configuration)]))
@@ -141,7 +151,12 @@ def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) 
         connections[alias].close()
 
 
-def _migrate_own_app(alias: str) -> None:
+def _own_apps() -> list[AppConfig]:
+    """Return the installed apps whose tables are of no use without a cluster. The gapless sequences are data."""
+    return [app for app in apps.get_app_configs() if app.name in ("raftlog", "raftlog.contrib.locks")]
+
+
+def _migrate_own_apps(alias: str) -> None:
     """Run raftlog's migrations on the stock backend, so that their tables are part of the initial state."""
     ours = connections[alias]
     stock: Any = next(base for base in type(ours).__mro__ if base.__module__.startswith("django."))
@@ -155,7 +170,8 @@ def _migrate_own_app(alias: str) -> None:
         if plain.vendor == "postgresql":  # the site may have been made read-only for the adoption
             plain.cursor().execute("SET default_transaction_read_only = off")
         # Django may commit a migration and its record separately. fake_initial covers a kill between the two.
-        call_command("migrate", "raftlog", database=alias, fake_initial=True, verbosity=0, skip_checks=True)
+        for app in _own_apps():
+            call_command("migrate", app.label, database=alias, fake_initial=True, verbosity=0, skip_checks=True)
     finally:
         connections[alias].close()
         connections[alias] = ours
@@ -175,14 +191,24 @@ def leave(settings: Settings, stamp: str) -> list[str]:
     lost its position. Raises DirectoryInUse, OSError, and database errors.
     """
     done = move_directory(settings, stamp)
-    _drop_own_tables(settings.database)
+    _drop_own_tables(settings.database, _reverting_own_apps(settings.database))
     return [*done, f"raftlog's tables were removed from DATABASES[{settings.database!r}]"]
 
 
-def _drop_own_tables(alias: str) -> None:
+def _reverting_own_apps(alias: str) -> list[str]:
+    """Return SQL that undoes the migrations of _own_apps(). `migrate` could not, because it would need the cluster."""
+    tables = [model._meta.db_table for app in _own_apps() for model in app.get_models()]
+    statements = [f"DROP TABLE IF EXISTS {table}" for table in tables]
+    if any(table == "django_migrations" for _, table in inspect_database(alias).tables):
+        statements += [f"DELETE FROM django_migrations WHERE app = '{app.label}'" for app in _own_apps()]
+    return statements
+
+
+def _drop_own_tables(alias: str, more: Sequence[str] = ()) -> None:
+    """Drop the apply metadata, and run the statements in `more` in the same transaction."""
     connection = connections[alias]
     connection.close()
-    drops = "; ".join(f"DROP TABLE IF EXISTS {table}" for table in OWN_TABLES)
+    drops = "; ".join([*(f"DROP TABLE IF EXISTS {table}" for table in OWN_TABLES), *more])
     if connection.vendor == "sqlite":
         with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as file:
             file.executescript(f"BEGIN IMMEDIATE; {drops}; COMMIT")

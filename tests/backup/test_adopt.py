@@ -5,6 +5,8 @@ from contextlib import closing
 
 import pytest
 from django.db import connection
+from django.db.migrations.recorder import MigrationRecorder
+from django.test import override_settings
 
 from raftlog import conf
 from raftlog.backup import adopt as adopting
@@ -89,13 +91,24 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
     assert not settings.data_dir.exists()
     with default_database(stock):
         tables = connection.introspection.table_names()
-        assert [name for name in tables if name.startswith("raftlog")] == ["raftlog_idempotencykey"]  # a migration's
+        assert [name for name in tables if name.startswith("raftlog")] == []
+        assert not MigrationRecorder(connection).migration_qs.filter(app__startswith="raftlog").exists()
         Item.objects.create(name="five")
         Item.objects.filter(name="one").update(stock=7)
         assert sorted(Item.objects.values_list("name", flat=True)) == ["five", "four", "one", "two"]
     with default_database(ours):
         assert adopt(settings).cluster_id != configuration.cluster_id
+        assert "raftlog_idempotencykey" in [table for _, table in inspect_database("default").tables]
         connection.close()
+
+
+def test_the_steps_after_adoption_collect_the_static_files_on_each_host(tmp_path, monkeypatch):
+    monkeypatch.setattr(init.apps, "is_installed", lambda name: True)
+    members = {"a": "ws://127.0.0.1:1", "b": "ws://127.0.0.1:2"}
+    settings = conf.load_settings({"NODE_ID": "a", "MEMBERS": members, "DATA_DIR": tmp_path})
+    with override_settings(STATIC_ROOT=tmp_path / "static"):
+        steps = init.next_steps(settings)
+    assert [step["on"] for step in steps if "collectstatic" in step["run"]] == ["a", "b"]
 
 
 def test_an_interrupted_adoption_can_be_repeated(databases, settings, monkeypatch):

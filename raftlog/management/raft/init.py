@@ -26,10 +26,20 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from django.apps import apps
+from django.conf import settings as django_settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backup.adopt import adopt, count_files, earlier_log, has_begun, refuse_missing_privileges, refuse_unlogged
+from raftlog.backup.adopt import (
+    adopt,
+    count_files,
+    earlier_log,
+    has_begun,
+    linked_files,
+    refuse_missing_privileges,
+    refuse_unlogged,
+)
 from raftlog.backup.elsewhere import count_missing, find_member
 from raftlog.backup.empty import move_directory, now_stamp
 from raftlog.backup.local_state import find_local_state
@@ -41,7 +51,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
-from raftlog.program import migrate_command
+from raftlog.program import migrate_command, reword
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
 
 # Tables that `migrate` populates in any database.
@@ -75,10 +85,14 @@ def run(options: dict[str, Any], output: Output) -> None:
             "node_id": settings.node_id,
             "cluster_id": configuration.cluster_id,
             "tables": tables,
-            "not_replicated": find_local_state(settings),
+            "not_replicated": not_replicated(settings),
             "steps": steps,
         }
     )
+
+
+def not_replicated(settings: Settings) -> list[str]:
+    return [*find_local_state(settings), *linked_files(settings)]
 
 
 def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list[str]:
@@ -99,7 +113,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     earlier = earlier_log(settings, found.applied_index)
     if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)
-    if local_state := find_local_state(settings):
+    if local_state := not_replicated(settings):
         output.line("The following will not be replicated, and may differ between hosts:", "yellow")
         for line in local_state:
             output.line(f"  {line}")
@@ -132,8 +146,12 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
 def next_steps(settings: Settings) -> list[dict[str, str]]:
     """Return the commands that bring all of MEMBERS into the cluster, each with the host to run it on."""
     here = settings.node_id
-    steps = [raft_step(here, "run")]
     others = {node_id: address for node_id, address in settings.members.items() if node_id != here}
+    steps = []
+    if apps.is_installed("django.contrib.staticfiles") and django_settings.STATIC_ROOT:
+        # This host lacks raftlog's static files, and the others lack all.
+        steps += [{"on": each, "run": reword("python manage.py collectstatic --noinput")} for each in (here, *others)]
+    steps.append(raft_step(here, "run"))
     for node_id, address in others.items():
         try:
             cluster_id = fetch_status(settings, address).cluster_id
