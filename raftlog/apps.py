@@ -18,13 +18,15 @@ class RaftlogConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from raftlog import checks, package_checks, program  # noqa: F401  (the import registers the checks)
+        from raftlog import checks, conf, loggers, package_checks, program  # noqa: F401  (this registers the checks)
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
         from raftlog.client import in_flight, propose
         from raftlog.runtime import forks
         from raftlog.state_machine.commands import registry
 
+        loggers.keep_enabled()
+        conf.hide_from_error_reports()
         program.reword_exceptions_and_logs()
         propose.set_proposer_factory(_local_proposer)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)

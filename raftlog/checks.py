@@ -38,6 +38,7 @@ from raftlog.exceptions import DatabaseNotAdopted, SnapshotError
 from raftlog.program import reword
 from raftlog.runtime.staleness import local_reads
 from raftlog.snapshots.hooks import load_hooks
+from raftlog.snapshots.published import why_path_is_published, why_storage_is_published
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.sqlite.config import can_switch_triggers_off, cannot_replay_virtual
@@ -150,6 +151,20 @@ def check_backups(settings: Settings) -> Iterator[CheckMessage]:
     if settings.backup_storage and settings.backup_storage not in known:
         message = f"RAFTLOG['BACKUP_STORAGE'] is {settings.backup_storage!r}, which is not in STORAGES."
         yield error("E004", message, f"Add it there, or use one of {', '.join(known)}.")
+
+
+@check()
+def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
+    """E025, W018: backups or the log are among the files that the site serves (rule: private copies)."""
+    alias = settings.backup_storage
+    # The node and `migrate` continue, so that the site stays up. Whatever would write a backup refuses by itself.
+    is_reported = _shows_warnings("check") and sys.argv[1:3] != ["raft", "run"]
+    if alias and is_reported and (reason := why_storage_is_published(alias, settings.cluster)):
+        message = f"The site could publish the backups in STORAGES[{alias!r}], because {reason}."
+        yield error("E025", message, "Give that storage a location or bucket of its own, which nothing serves.")
+    if reason := why_path_is_published(settings.data_dir):
+        message = f"The site could publish the log and the snapshots, because {reason}."
+        yield warning("W018", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")
 
 
 @check(deploy=True)

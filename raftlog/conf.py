@@ -28,6 +28,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from raftlog import environment
 from raftlog.locations import default_data_dir, is_installed
+from raftlog.redaction import SecretString, without_credentials
 
 KIB = 1 << 10
 MIB = 1 << 20
@@ -46,6 +47,11 @@ ENGINE_BASE_SETTINGS = {
     "django_pgschemas.postgresql": "PGSCHEMAS_ORIGINAL_BACKEND",
     "timescale.db.backends.postgresql": "TIMESCALE_DB_BACKEND_BASE",
 }
+# Keys whose values no message repeats (rule: secrets).
+_CONNECTION_KEYS = ("DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
+_SECRET_KEYS = ("SECRET_KEYS", "RETIRED_SECRET_KEYS", "METRICS_TOKEN", *_CONNECTION_KEYS)
+# PUBLISHED_CONNECTION is stored in the log, and every database role can read it.
+_PUBLISHED_PARAMETERS = ("host", "hostaddr", "port", "dbname", "sslmode")
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +252,14 @@ def absorb_environment() -> dict[str, Any]:
     return merged
 
 
+def hide_from_error_reports() -> None:
+    """Django hides a setting if its name has a word such as KEY or TOKEN, which those of connection strings do not."""
+    raw = getattr(django_settings, "RAFTLOG", None)
+    for key in _CONNECTION_KEYS:
+        if isinstance(raw, dict) and isinstance(raw.get(key), str):
+            raw[key] = SecretString(raw[key])
+
+
 def find_problems(raw: Mapping[str, Any] | None = None) -> list[Problem]:
     """The mistakes that load_settings() would raise."""
     try:
@@ -264,10 +278,10 @@ class _Reader:
         if isinstance(raw, Mapping):
             self.raw = raw
         else:
-            self.problem("E001", "", f"RAFTLOG must be a dictionary, not {_shown(raw)}.", "Use RAFTLOG = {…}.")
+            self.problem("E001", "", f"RAFTLOG must be a dictionary, not {type(raw).__name__}.", "Use RAFTLOG = {…}.")
 
     def problem(self, code: str, key: str, message: str, hint: str) -> None:
-        self.problems.append(Problem(code, key, message, hint))
+        self.problems.append(Problem(code, key, without_credentials(message), hint))
 
     def read(self) -> Settings:
         """Validate and return the settings. Raises SettingsError."""
@@ -297,6 +311,7 @@ class _Reader:
         for name in ("tls_certificate", "tls_key", "tls_ca"):
             path = self._typed(name.upper(), _PATH, None)
             values[name] = Path(path) if path else None
+        self._check_published(values["published_connection"])
         settings = Settings(**values)
         # Values are only compared with each other once each is valid by itself.
         if problems := self.problems or [Problem(*found) for found in (*_conflicts(settings), *_unusable(settings))]:
@@ -317,7 +332,8 @@ class _Reader:
         if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
             kinds = kind if isinstance(kind, tuple) else (kind,)
             names = type_name or " or ".join(each.__name__ for each in kinds)
-            message = f"RAFTLOG[{key!r}] must be {names}, not {_shown(value)}."
+            found = type(value).__name__ if key in _SECRET_KEYS else _shown(value)
+            message = f"RAFTLOG[{key!r}] must be {names}, not {found}."
             known = "" if default is None else f" ({default!r})"
             self.problem("E003", key, message, f"Correct it, or leave the key out to use its default{known}.")
             return default
@@ -336,6 +352,26 @@ class _Reader:
         if (choices := option.metadata["choices"]) and value not in choices:
             self.problem("E004", key, f"RAFTLOG[{key!r}] is {value!r}.", f"Use {' or '.join(map(repr, choices))}.")
         return value
+
+    def _check_published(self, text: str) -> None:
+        if not text:
+            return
+        try:
+            from psycopg import ProgrammingError
+            from psycopg.conninfo import conninfo_to_dict
+        except ImportError:  # only PostgreSQL uses the key
+            return
+        key = "PUBLISHED_CONNECTION"
+        try:
+            others = sorted(conninfo_to_dict(text).keys() - set(_PUBLISHED_PARAMETERS))
+        except ProgrammingError:  # its message may contain a password
+            message = f"RAFTLOG[{key!r}] is not a libpq connection string."
+            self.problem("E004", key, message, "Use the form 'host=10.0.0.1 port=5432'.")
+            return
+        if others:
+            message = f"RAFTLOG[{key!r}] sets {', '.join(others)}, but it is stored in the log and is not secret."
+            hint = f"Set only {', '.join(_PUBLISHED_PARAMETERS)}. Each host takes the rest from its own DATABASES."
+            self.problem("E004", key, message, hint)
 
     def _members(self) -> dict[str, str]:
         members = self._typed("MEMBERS", Mapping, None, "a dictionary {node id: address}")
@@ -502,7 +538,7 @@ def parse_address(address: str) -> tuple[str, str, int]:
         raise ValueError("the port must be a number from 1 to 65535") from None
     if not port:
         raise ValueError("the port is missing")
-    if parts.path.strip("/") or parts.query or parts.fragment or parts.username:
+    if parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc:
         raise ValueError("it must not have a path, query, fragment or user name")
     return parts.scheme, parts.hostname, port
 

@@ -11,6 +11,8 @@ import os
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from raftlog.redaction import without_credentials
+
 PREFIX: Final = "RAFTLOG_"
 _BOOLEANS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 
@@ -56,7 +58,7 @@ def read(types: Mapping[str, str]) -> tuple[dict[str, Any], list[tuple[str, str,
             try:
                 values[key] = convert(text)
             except (ValueError, KeyError):
-                mistakes.append(("E003", key, f"{variable} is {text!r}.", f"Use {accepted}."))
+                mistakes.append(("E003", key, f"{variable} is {without_credentials(text)!r}.", f"Use {accepted}."))
         elif close := difflib.get_close_matches(key.upper(), types, n=1, cutoff=0.8):
             message = f"The environment variable {variable} is not a setting."
             mistakes.append(("E002", key, message, f"Did you mean {PREFIX}{close[0]}?"))

@@ -10,6 +10,7 @@ from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
 from django.utils.translation import gettext as _
 
 from raftlog.admin.pages import may, node_not_responding, refuse_unless, render
+from raftlog.admin.permissions import visibility_for
 from raftlog.cluster.ask import fetch_status
 from raftlog.cluster.digest import ClusterDigest, MemberDigest, difference_lines, find_members, report, sentence
 from raftlog.conf import load_settings
@@ -72,7 +73,11 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
         return HttpResponseRedirect(request.path)
     context |= {"may_run": may(request, "run_digest"), "hashes": hashes(), "comparison": _comparison}
     if (found := _comparison.found) is not None:
-        differences = found["differences"] if context["may_run"] else []  # differences reveal row contents
+        rows_of = visibility_for(request).rows_of
+        differences = [
+            each if context["may_run"] and rows_of(each["table"]) else each | {"rows": []}
+            for each in found["differences"]
+        ]
         lines = [line for each in differences for line in difference_lines(each, found["reference"])]
         context |= {"found": found, "sentence": sentence(found), "lines": lines}
     response = render(request, "consistency", context)

@@ -14,8 +14,9 @@ from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext_lazy as _
 
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
+from raftlog.admin.permissions import visibility_for
 from raftlog.cluster.ask import ask
-from raftlog.cluster.entries import KIND_NAMES, line_of, plain, shorten
+from raftlog.cluster.entries import KIND_NAMES, Visibility, line_of, plain, shorten, time_of
 from raftlog.cluster.read_log import NodeSource, Reader, columns_of
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
@@ -24,7 +25,7 @@ from raftlog.program import reword
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.failures import decode_failure, refusal_of
-from raftlog.state_machine.transactions.certify import decode_apply_result
+from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
 
 PAGE_ENTRIES: Final = 50
 SCANNED_ENTRIES: Final = 5_000  # entries searched for one filtered page
@@ -61,16 +62,16 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     context |= {"form": form, "entries": [], "problem": ""}
     if form.is_valid():
         try:
-            context |= found(load_settings(), form)
+            context |= found(load_settings(), form, visibility_for(request))
         except (RaftlogError, OSError) as error:
             context["problem"] = node_not_responding(error)
     return render(request, "log", context, status=200 if form.is_valid() else 400)
 
 
-def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
+def found(settings: Settings, form: FilterForm, visible: Visibility) -> dict[str, Any]:
     """Return the entries for one page, and where the older ones start. Raises RaftlogError, OSError."""
     with contextlib.closing(NodeSource(settings)) as source, columns_of(settings.database) as columns:
-        reader = PublicReader(source, columns, arguments=True)
+        reader = PublicReader(source, columns, visible)
         last = min(form.cleaned_data["before"] or source.last_index, source.last_index)
         window = SCANNED_ENTRIES if form.is_filtered else PAGE_ENTRIES
         first = max(source.first_index, last - window + 1)
@@ -87,12 +88,12 @@ def found(settings: Settings, form: FilterForm) -> dict[str, Any]:
             "newest": last == source.last_index,
         }
     if entries:
-        add_outcomes(settings, entries)
+        add_outcomes(settings, entries, visible)
     return bounds | {"entries": [shown(entry) for entry in entries]}
 
 
 class PublicReader(Reader):
-    """Reads entries with secrets hidden. They are hidden before searching, so that a search cannot reveal them."""
+    """Also hides visible values that have the name of a secret. It does so before a search, which could reveal them."""
 
     def entries(self, first: int, last: int) -> Iterator[dict[str, Any]]:
         for entry in super().entries(first, last):
@@ -107,7 +108,7 @@ class PublicReader(Reader):
             yield entry
 
 
-def add_outcomes(settings: Settings, entries: list[dict[str, Any]]) -> None:
+def add_outcomes(settings: Settings, entries: list[dict[str, Any]], visible: Visibility) -> None:
     """Add the time at which each entry was applied on this node, and its outcome, if the node remembers them."""
     indices = {"first": entries[-1]["index"], "last": entries[0]["index"]}
     answer = ask(settings, "applied", indices, timeout=TIMEOUT)
@@ -120,10 +121,10 @@ def add_outcomes(settings: Settings, entries: list[dict[str, Any]]) -> None:
             at = answer["moments"][position][1]
             entry["applied_at"] = datetime.datetime.fromtimestamp(at, datetime.UTC)
         if entry["index"] in outcomes:
-            entry["end"] = end_of(entry, *outcomes[entry["index"]])
+            entry["end"] = end_of(entry, *outcomes[entry["index"]], visible=visible)
 
 
-def end_of(entry: dict[str, Any], status: int, result: bytes) -> dict[str, str]:
+def end_of(entry: dict[str, Any], status: int, result: bytes, visible: Visibility) -> dict[str, str]:
     """Return {"status", "text"}, where the text is a command's result or the reason for a failure or conflict."""
     label = STATUS.get(status, "refused")
     try:
@@ -131,11 +132,15 @@ def end_of(entry: dict[str, Any], status: int, result: bytes) -> dict[str, str]:
             return {"status": label, "text": refusal_of(Outcome(b"", status, 0, result))[1]}
         if "changes" in entry:
             apply_result = decode_apply_result(result)
-            return {"status": apply_result.kind.name.lower().replace("_", " "), "text": apply_result.reason}
+            # The database's own message may quote a value. raftlog words all other reasons itself.
+            is_visible = visible.statements or apply_result.kind is not ApplyStatus.REFUSED
+            text = apply_result.reason if is_visible else apply_result.reason.partition(":")[0]
+            return {"status": apply_result.kind.name.lower().replace("_", " "), "text": text}
         if status == FAILED:
             failure = decode_failure(result)
-            return {"status": label, "text": f"{type(failure).__name__}: {failure}"}
-        value = codec.decode(result) if "command" in entry else None
+            name = type(failure).__name__
+            return {"status": label, "text": f"{name}: {failure}" if visible.arguments else name}
+        value = codec.decode(result) if "command" in entry and visible.arguments else None
         if SECRET.search(entry.get("command", "")):
             value = hide(value)
         return {"status": label, "text": "" if value is None else shorten(value)}
@@ -144,8 +149,7 @@ def end_of(entry: dict[str, Any], status: int, result: bytes) -> dict[str, str]:
 
 
 def shown(entry: dict[str, Any]) -> dict[str, Any]:
-    made = datetime.datetime.fromisoformat(entry["time"])
-    return {**entry, "line": line_of(entry), "made_at": made, "details": details_of(entry)}
+    return {**entry, "line": line_of(entry), "made_at": time_of(entry), "details": details_of(entry)}
 
 
 def details_of(entry: dict[str, Any]) -> str:

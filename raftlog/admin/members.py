@@ -23,6 +23,7 @@ from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
 from raftlog.log_fields import log_fields
 from raftlog.models import Cluster as ClusterModel
+from raftlog.templatetags.raftlog_cluster import with_code
 
 logger = logging.getLogger("raftlog.admin")
 
@@ -169,7 +170,7 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
             )
         begin_and_record(request, change)
     except RaftlogError as error:
-        messages.error(request, str(error))
+        messages.error(request, with_code(error))
     else:
         messages.success(request, _("%(change)s: started. This page shows the progress.") % {"change": change.title})
     return HttpResponseRedirect(request.path)  # works with any AdminSite

@@ -10,6 +10,7 @@ from django.http import HttpRequest, HttpResponseBase
 
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import render
+from raftlog.admin.permissions import may_view
 from raftlog.conf import load_settings
 from raftlog.state_machine.metadata.sessions import SESSION_TTL, read_sessions
 from raftlog.state_machine.metadata.tables import AppliedIndex, has_tables
@@ -20,8 +21,10 @@ LOCKS: Final = "raftlog_locks"  # the contrib app's label
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     alias = load_settings().database
-    known = has_tables(connections[alias])
-    return render(request, "sessions", context | {"has_tables": known} | (found(alias) if known else {}))
+    context["has_tables"] = has_tables(connections[alias])
+    if context["has_tables"]:
+        context |= found(alias) | {"locks": locks(request, alias)}
+    return render(request, "sessions", context)
 
 
 def found(alias: str) -> dict[str, Any]:
@@ -41,15 +44,17 @@ def found(alias: str) -> dict[str, Any]:
             for key, each in sorted(newest.items(), key=lambda item: -item[1].last_log_time)[:SHOWN]
         ]
     applied, hours = AppliedIndex.objects.using(alias).get(), f"{SESSION_TTL / 3600e6:g}"
-    return {"applied": applied, "total": len(programs), "ttl_hours": hours, "sessions": rows, "locks": locks(alias)}
+    return {"applied": applied, "total": len(programs), "ttl_hours": hours, "sessions": rows}
 
 
-def locks(alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:
-    """Return the name, columns and rows of each table of the locks app, or nothing if it is not installed."""
+def locks(request: HttpRequest, alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:
+    """Return the name, columns and rows of each table of the locks app that the user may view."""
     if not apps.is_installed("raftlog.contrib.locks"):
         return []
     tables = []
     for model in apps.get_app_config(LOCKS).get_models():
+        if not may_view(request, model):
+            continue
         fields = [field.name for field in model._meta.concrete_fields]
         rows = [
             list(zip(fields, row, strict=True))

@@ -20,7 +20,7 @@ class Page(NamedTuple):
 PAGES: Final = [
     Page("cluster", _("Cluster"), live=True),
     Page("members", _("Members"), live=True),
-    Page("activity", _("Activity"), permission="view_log"),  # the path of a request can be as private as a row
+    Page("activity", _("Activity"), permission="view_log"),
     Page("log", _("Log"), permission="view_log"),
     Page("elections", _("Elections"), live=True),
     Page("sessions", _("Sessions and locks")),

@@ -116,6 +116,10 @@ def _move_file(path: Path, stamp: str) -> list[str]:
         _rename(path, kept)
     for suffix in ("-wal", "-shm", "-journal"):
         Path(f"{path}{suffix}").unlink(missing_ok=True)
+        with contextlib.suppress(OSError):
+            os.chmod(f"{kept}{suffix}", 0o600)
+    with contextlib.suppress(OSError):  # a file of another user keeps the mode that it had as the database
+        kept.chmod(0o600)
     return [f"{path} is now {kept}"] if exists else []
 
 

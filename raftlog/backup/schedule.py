@@ -27,6 +27,7 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
 from raftlog.runtime.component import STEP_TIMEOUT, Component
 from raftlog.runtime.server import RaftServer
+from raftlog.snapshots.published import why_storage_is_published
 from raftlog.snapshots.signing import signing_keys
 from raftlog.storage.interface import LogStore
 
@@ -108,6 +109,7 @@ class BackupSchedule(Component):
         is_leader, commit_index, cluster_id = self._leadership()
         if not cluster_id:
             return
+        self._refuse_if_published()
         store = BackupStore(self._storage, self._settings.cluster, cluster_id)
         if not (is_leader and self._led and cluster_id == self._cluster_id):
             self.archived_index = self._found_in(store)
@@ -168,6 +170,7 @@ class BackupSchedule(Component):
         is_leader, _, cluster_id = self._leadership()
         if not is_leader or not cluster_id:
             return
+        self._refuse_if_published()
         settings = self._settings
         snapshots = BackupStore(self._storage, settings.cluster, cluster_id).snapshots()
         if snapshots and clock.wall_microseconds() / 1e6 - snapshots[-1].made_at.timestamp() < settings.backup_interval:
@@ -188,6 +191,13 @@ class BackupSchedule(Component):
             raise BackupError("the node stopped before the backup was complete; the next leader will make another")
 
     # Shared by both threads
+
+    def _refuse_if_published(self) -> None:
+        if reason := why_storage_is_published(self._settings.backup_storage, self._settings.cluster):
+            raise BackupError(
+                f"nothing is stored, because {reason}, which the site could publish. Give BACKUP_STORAGE a location "
+                "of its own, and restart the node"
+            )
 
     def _leadership(self) -> tuple[bool, int, str]:
         with self._state.monitor:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import stat
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -23,7 +24,9 @@ from django.core.files import File
 from django.core.files.storage import FileSystemStorage, InvalidStorageError, Storage, storages
 
 from raftlog.exceptions import RaftlogError
+from raftlog.redaction import without_credentials
 from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress, rename_durably
+from raftlog.storage.access import create_private, own_as_directory
 
 _SNAPSHOT: Final = re.compile(r"snapshot-(\d{20})-(\d{8}T\d{6}Z)\.raftlog")
 _PIECE: Final = re.compile(r"log-(\d{20})-(\d{20})\.entries")
@@ -76,6 +79,8 @@ class BackupStore:
         target = f"{whole}.part" if isinstance(self.storage, FileSystemStorage) else whole
         source.seek(0)
         with _errors(self.directory):
+            if target != whole:
+                self._make_private_directory()
             if self.storage.exists(target):  # else Django would store it under another name
                 self.storage.delete(target)
             saved = target
@@ -84,11 +89,27 @@ class BackupStore:
                 if saved != target or self.storage.size(target) != size:
                     raise BackupError(f"{target} was stored incompletely, or as {saved}. Free up space and try again")
                 if target != whole:
+                    _restrict(Path(self.storage.path(target)), 0o600 | self._group_mode)
                     rename_durably(Path(self.storage.path(target)), Path(self.storage.path(whole)))
             except BaseException:
                 with contextlib.suppress(Exception):  # a partial file could be mistaken for a complete one
                     self.storage.delete(saved)
                 raise
+
+    @property
+    def _group_mode(self) -> int:
+        """The group's bits of the storage's own `file_permissions_mode`. FILE_UPLOAD_PERMISSIONS does not count."""
+        return int(getattr(self.storage, "_file_permissions_mode", None) or 0) & 0o060
+
+    def _make_private_directory(self) -> None:
+        """Django gives a file the mode of an upload, so the directory must keep others out (rule: private copies)."""
+        mode = 0o700 | self._group_mode | (stat.S_IXGRP if self._group_mode else 0)
+        own = Path(self.storage.path(self.directory))
+        for missing in [each for each in reversed(own.parents) if not each.exists()]:
+            missing.mkdir(mode=0o700, exist_ok=True)
+            _restrict(missing, mode)
+        own.mkdir(mode=0o700, exist_ok=True)
+        _restrict(own, mode)
 
     def opened(self, name: str) -> BinaryIO:
         """The caller closes the file."""
@@ -99,7 +120,7 @@ class BackupStore:
         """Copy a stored file to `path`."""
         with _errors(self.directory):
             total = self.storage.size(f"{self.directory}/{name}")
-            path.touch(mode=0o600)
+            create_private(path)
             with self.opened(name) as source, path.open("wb") as target:
                 while block := source.read(COPY_BYTES):
                     target.write(block)
@@ -121,6 +142,19 @@ class BackupStore:
         return names
 
 
+def _restrict(path: Path, mode: int) -> None:
+    """Set the mode, unless `path` belongs to another user. A file of root's goes to the owner of its directory."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        found = os.fstat(descriptor)
+        if found.st_uid == os.geteuid():
+            os.fchmod(descriptor, mode | found.st_mode & stat.S_ISGID)
+            if stat.S_ISREG(found.st_mode):
+                own_as_directory(descriptor, str(path))
+    finally:
+        os.close(descriptor)
+
+
 @contextlib.contextmanager
 def _errors(directory: str) -> Iterator[None]:
     try:
@@ -129,8 +163,8 @@ def _errors(directory: str) -> Iterator[None]:
         raise
     except Exception as error:  # each storage backend has its own exceptions
         raise BackupError(
-            f"storage {directory}: {type(error).__name__}: {error}. Check that the storage is reachable and "
-            "writable, and try again"
+            f"storage {directory}: {type(error).__name__}: {without_credentials(str(error))}. Check that the storage "
+            "is reachable and writable, and try again"
         ) from error
 
 

@@ -13,11 +13,13 @@ import os
 import threading
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 from django.core.exceptions import ImproperlyConfigured
+from django.core.handlers.asgi import get_script_prefix
 from django.core.signals import request_finished, request_started
+from django.urls import get_urlconf
 
+from raftlog.client.request_name import NO_PATTERN, request_name
 from raftlog.conf import load_settings
 from raftlog.runtime import clock
 from raftlog.storage.markers import REQUESTS
@@ -29,10 +31,12 @@ _newest_at = -math.inf  # when the newest request of this process began, in mono
 class _Request:
     """Holds the shared lock if it can be had at once, because a request must never wait or fail for it."""
 
-    __slots__ = ("_descriptor", "_method", "_path")
+    __slots__ = ("_descriptor", "_method", "_name", "_path_info", "_urlconf")
 
-    def __init__(self, method: str, path: bytes) -> None:
-        self._method, self._path = method, path
+    def __init__(self, method: str, path_info: str) -> None:
+        self._method, self._path_info = method, path_info
+        self._name = ""  # found when it is first needed, because most requests are never named
+        self._urlconf: Any = None
         self._descriptor = -1
         try:
             self._descriptor = os.open(_path(), os.O_RDONLY)
@@ -41,8 +45,14 @@ class _Request:
             pass
 
     def __str__(self) -> str:
-        """The query string is omitted, as it may hold secrets. Quoting keeps control characters out of the logs."""
-        return f"{quote(self._method[:10], errors='replace')} {quote(self._path[:100])}"
+        if not self._name or self._name.endswith(NO_PATTERN):  # Django may have loaded the patterns since
+            self._name = request_name(self._method, self._path_info, self._urlconf)
+        return self._name
+
+    def note_urlconf(self) -> None:
+        """A middleware may choose another URLconf, which only the request's own thread can see."""
+        if (urlconf := get_urlconf()) != self._urlconf:
+            self._urlconf, self._name = urlconf, ""
 
     def unlock(self) -> None:
         """Closing the file is not enough if the view has forked, because the child shares the lock."""
@@ -67,10 +77,11 @@ def _path() -> Path:
 def _begin(environ: Any = None, scope: Any = None, **_: Any) -> None:
     global _newest_at
     if scope:
-        request = _Request(scope.get("method", ""), scope.get("path", "").encode(errors="replace"))
+        request = _Request(scope.get("method", ""), scope.get("path", "").removeprefix(get_script_prefix(scope)))
     else:
         environ = environ or {}
-        request = _Request(environ.get("REQUEST_METHOD", ""), environ.get("PATH_INFO", "").encode("latin-1", "replace"))
+        path_info = environ.get("PATH_INFO", "").encode("latin-1", "replace").decode(errors="replace")
+        request = _Request(environ.get("REQUEST_METHOD", ""), path_info)
     _this_thread.request, _newest_at = request, clock.monotonic()
 
 
@@ -80,8 +91,10 @@ def _end(**_: Any) -> None:
 
 
 def current_request() -> object:
-    """Return the request that this thread serves, or None. As a string, it is the method and the path."""
-    return getattr(_this_thread, "request", None)
+    """Return the request that this thread serves, or None. As a string, it is the method and the URL pattern."""
+    if request := getattr(_this_thread, "request", None):
+        request.note_urlconf()
+    return request
 
 
 def newest_request_at() -> float:

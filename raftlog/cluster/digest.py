@@ -26,6 +26,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.differences import row_differences
 from raftlog.fingerprints.digest import DONE, ENDED, FAILED
+from raftlog.redaction import error_without_values
 from raftlog.runtime import clock
 from raftlog.state_machine.metadata.running_hash import first_difference
 from raftlog.state_machine.transactions.fingerprint import EMPTY
@@ -274,7 +275,7 @@ def compare(
             differs |= bool(rows)
         except (RaftlogError, OSError) as error:
             rows = [{"error": f"{type(error).__name__}: {error}"}]
-            failures[member.node_id] = f"table {table}: {error}. Compare again"
+            failures[member.node_id] = f"table {table}: {error_without_values(str(error))}. Compare again"
         edited = next((each for each in known if (each["node"], each["table"]) == (member.node_id, table)), None)
         if edited is not None:
             edited["rows"] = rows

@@ -7,6 +7,7 @@ be decoded is described as such instead of raising an exception. The module keep
 from __future__ import annotations
 
 import datetime
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -17,6 +18,7 @@ from raftlog.consensus import entries as kinds
 from raftlog.consensus.configuration import decode_configuration
 from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
 from raftlog.exceptions import InvalidEntry
+from raftlog.redaction import OMITTED
 from raftlog.state_machine import features
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.files.change import decode_change
@@ -57,6 +59,24 @@ KIND_NAMES: Final = {
     kinds.FEATURE_VERSION: "feature version",
 }
 SHOWN: Final = 60  # characters of a value in a line
+# The words that say what kind of statement it is. Anything after them may be a value.
+_KEYWORDS: Final = re.compile(
+    r"(\s*(ALTER|ANALYZE|COMMENT|CREATE|DELETE|DOMAIN|DROP|EXTENSION|FUNCTION|GRANT|INDEX|INSERT|MATERIALIZED|OR|POLICY"
+    r"|REFRESH|REINDEX|REPLACE|REVOKE|SCHEMA|SEQUENCE|TABLE|TRIGGER|TRUNCATE|TYPE|UNIQUE|UPDATE|VIEW|VIRTUAL)\b)+",
+    re.IGNORECASE,
+)
+
+
+class Visibility(NamedTuple):
+    """Which of the application's values a description includes (rule: secrets)."""
+
+    arguments: bool  # those of commands, as well as idempotency keys and the names of files and notification channels
+    statements: bool  # the text of SQL statements
+    rows_of: Callable[[str], bool]  # whether the keys and values of this table are included
+
+
+ALL_VALUES: Final = Visibility(arguments=True, statements=True, rows_of=lambda table: True)
+NO_VALUES: Final = Visibility(arguments=False, statements=False, rows_of=lambda table: False)
 
 
 class Columns(NamedTuple):
@@ -70,19 +90,19 @@ class Columns(NamedTuple):
 ColumnsOf = Callable[[str, bytes], Columns | None]
 
 
-def describe(batch: EntryBatch, columns_of: ColumnsOf, *, arguments: bool = True) -> Iterator[dict[str, Any]]:
-    """Yield each entry as plain data. Application values are omitted unless `arguments` is true."""
+def describe(batch: EntryBatch, columns_of: ColumnsOf, visible: Visibility) -> Iterator[dict[str, Any]]:
+    """Yield each entry as plain data."""
     index = batch.first_index
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
         for payload in batch.payloads[start : start + count]:
             moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
             when = {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
-            yield when | describe_entry(index, payload, columns_of, arguments=arguments)
+            yield when | describe_entry(index, payload, columns_of, visible)
             index += 1
 
 
-def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, arguments: bool = True) -> dict[str, Any]:
+def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
     """Describe one entry like describe(), but without its term and time."""
     kind = payload[0]
     entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
@@ -94,14 +114,15 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, argumen
             entry["opened_by"] = program_of(payload[HEADER_BYTES:])
         if kind == kinds.COMMAND:
             body = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
-            entry |= {"command": body.name, "version": body.version, "arguments": body.arguments if arguments else None}
-            if body.keyed is not None and arguments:
+            arguments = body.arguments if visible.arguments else None
+            entry |= {"command": body.name, "version": body.version, "arguments": arguments}
+            if body.keyed is not None and visible.arguments:
                 entry |= {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key}
         elif kind in WRITE_SET_KINDS:
-            entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, arguments)
+            entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, visible)
         elif kind == kinds.FILE:
             change = decode_change(memoryview(payload)[HEADER_BYTES:])
-            name = change.name.decode(errors="replace") if arguments else None
+            name = change.name.decode(errors="replace") if visible.arguments else None
             entry["file"] = {"action": change.action, "name": name, "offset": change.offset, "bytes": len(change.data)}
         elif kind == kinds.CONFIGURATION:
             entry["members"] = _members(payload)
@@ -110,6 +131,12 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, *, argumen
     except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
         entry["undecodable"] = f"{type(error).__name__}: {error}"
     return entry
+
+
+def time_of(entry: dict[str, Any]) -> datetime.datetime | None:
+    """Return a described entry's log time, or None for the first entry of a cluster, which no leader has dated."""
+    moment = datetime.datetime.fromisoformat(entry["time"])
+    return moment if moment.timestamp() else None
 
 
 def _members(payload: bytes) -> dict[str, Any]:
@@ -122,14 +149,14 @@ def _members(payload: bytes) -> dict[str, Any]:
     }
 
 
-def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> dict[str, Any]:
+def _write_set(write_set: WriteSet, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
     changes: list[dict[str, Any]] = []
     for step in write_set.steps:
         if isinstance(step, Inserts | Updates | Deletes):
             table, digest = write_set.tables[step.table]
-            changes += _rows(step, table, columns_of(table, digest), arguments)
+            changes += _rows(step, table, columns_of(table, digest), visible.rows_of(table))
         else:
-            changes += _other_changes(step, arguments)
+            changes += _other_changes(step, visible)
     if stored := write_set.fragments:
         commit = {"operation": "commit", "stream": stored.stream.hex(), "bytes": stored.size}
         changes += [commit | {"table": name} for name in sorted(dict(write_set.tables))] or [commit]
@@ -143,23 +170,33 @@ def _write_set(write_set: WriteSet, columns_of: ColumnsOf, arguments: bool) -> d
     }
 
 
-def _other_changes(step: Step, arguments: bool) -> Iterator[dict[str, Any]]:
+def _other_changes(step: Step, visible: Visibility) -> Iterator[dict[str, Any]]:
     if isinstance(step, Statement | VirtualWrite | UpkeepStatement):
-        yield {"operation": "statement", "sql": step.sql}
+        yield {"operation": "statement", "sql": step.sql if visible.statements else _kind_of(step.sql)}
     elif isinstance(step, Statistics):
         yield from [{"operation": "statement", "sql": f"ANALYZE {table}"} for table in step.tables]
     elif isinstance(step, Replay):
-        sql = step.sql if arguments else "…"  # on PostgreSQL it contains the parameters
+        sql = step.sql if visible.statements else OMITTED  # on PostgreSQL it contains the parameters
         yield {"operation": "statement", "table": step.table, "sql": sql, "count": step.count}
     elif isinstance(step, Addition):
         where = {step.where.replace(f'"{step.table}".', "").replace('"', ""): step.parameters} if step.where else {}
         values = {f"{column}+": amount for column, amount in step.added.items()} | step.assigned
         change = {"operation": "add", "table": step.table, "count": step.count}
-        yield change | {"key": where if arguments else None, "values": values if arguments else None}
+        is_visible = visible.rows_of(step.table)
+        yield change | {"key": where if is_visible else None, "values": values if is_visible else None}
+    elif isinstance(step, Notifications):
+        for channel, count in Counter(channel for channel, _ in step.sent).items():
+            yield {"operation": "notify", "channel": channel if visible.arguments else OMITTED, "count": count}
     elif isinstance(step, Fragment):
         yield {"operation": "fragment", "stream": step.stream.hex(), "bytes": len(step.data)}
     else:
         yield from _bookkeeping(step)
+
+
+def _kind_of(sql: str) -> str:
+    """For example "CREATE UNIQUE INDEX …"."""
+    found = _KEYWORDS.match(sql)
+    return f"{found[0].strip()} {OMITTED}" if found else OMITTED
 
 
 def _bookkeeping(step: Step) -> Iterator[dict[str, Any]]:
@@ -171,29 +208,26 @@ def _bookkeeping(step: Step) -> Iterator[dict[str, Any]]:
         yield {"operation": "primary", "node_id": step.node_id}
     elif isinstance(step, Abort):
         yield {"operation": "abort", "gid": step.gid}
-    elif isinstance(step, Notifications):
-        for channel, count in Counter(channel for channel, _ in step.sent).items():
-            yield {"operation": "notify", "channel": channel, "count": count}
     elif isinstance(step, Checksum):
         yield {"operation": "checksum", "table": step.table}
 
 
 def _rows(
-    step: Inserts | Updates | Deletes, table: str, columns: Columns | None, arguments: bool
+    step: Inserts | Updates | Deletes, table: str, columns: Columns | None, is_visible: bool
 ) -> Iterator[dict[str, Any]]:
     for row in step.rows:
         change: dict[str, Any] = {"operation": type(step).__name__.lower()[:-1], "table": table}
         if isinstance(step, Inserts):
             values = dict(zip(_names(columns, range(len(row))), row, strict=True))
-            change["values"] = values if arguments else None
+            change["values"] = values if is_visible else None
         else:
             changed = step.columns if isinstance(step, Updates) else []
             width = len(row) - 1 - len(changed)  # a row holds the key, the old row's hash, then the new values
             key = _names(columns, columns.key) if columns else [f"key {n}" for n in range(width)]
-            change["key"] = dict(zip(key, row[:width], strict=False)) if arguments else None
+            change["key"] = dict(zip(key, row[:width], strict=False)) if is_visible else None
             if isinstance(step, Updates):
                 values = dict(zip(_names(columns, changed), row[width + 1 :], strict=True))
-                change["values"] = values if arguments else None
+                change["values"] = values if is_visible else None
         yield change
 
 

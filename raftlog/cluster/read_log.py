@@ -17,7 +17,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 
 from raftlog.cluster.ask import connect, fetch_status
-from raftlog.cluster.entries import Columns, ColumnsOf, describe
+from raftlog.cluster.entries import Columns, ColumnsOf, Visibility, describe
 from raftlog.conf import Settings
 from raftlog.consensus.entries import EntryBatch
 from raftlog.exceptions import NodeUnavailable, RaftlogError
@@ -93,10 +93,10 @@ LogSource = DirectorySource | NodeSource
 class Reader:
     """The decoded entries of one source."""
 
-    def __init__(self, source: LogSource, columns: ColumnsOf, *, arguments: bool) -> None:
+    def __init__(self, source: LogSource, columns: ColumnsOf, visible: Visibility) -> None:
         self.source = source
         self._columns = columns
-        self._arguments = arguments
+        self._visible = visible
 
     def entries(self, first: int, last: int) -> Iterator[dict[str, Any]]:
         """The entries from `first` to `last`, in order. They may end early if the log does not hold them all."""
@@ -106,7 +106,7 @@ class Reader:
             if batch is None or not len(batch):
                 return
             committed = self.source.commit_index
-            for entry in describe(batch, self._columns, arguments=self._arguments):
+            for entry in describe(batch, self._columns, self._visible):
                 entry["committed"] = None if committed is None else entry["index"] <= committed
                 yield entry
             index = batch.last_index + 1

@@ -22,6 +22,7 @@ from raftlog import program
 from raftlog.admin import links
 from raftlog.conf import Settings, parse_address
 from raftlog.node import probe_paths
+from raftlog.snapshots.published import why_storage_is_published
 from raftlog.state_machine.files import media
 from raftlog.transport.handshake import CLIENT_PATH, PEER_PATH
 
@@ -73,6 +74,7 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
     hosts = [_host(node_id, address, choices) for node_id, address in sorted(addresses.items())]
     (here,) = [host for host in hosts if host.node_id == settings.node_id]
     _refuse_shared_ports(hosts, here)
+    _refuse_published_backups(settings)
     # A request may wait for the node twice: for its first read, and for its commit.
     request_timeout = max(REQUEST_TIMEOUT, round(3 * settings.proposal_timeout))
     return {
@@ -134,6 +136,13 @@ def _refuse_shared_ports(hosts: list[Host], here: Host) -> None:
                 f"Port {port} on {here.address} is needed twice or is not between 1 and 65535. The node, nginx and "
                 "gunicorn each need a port of their own: choose others with --http-port and --web-port."
             )
+
+
+def _refuse_published_backups(settings: Settings) -> None:
+    if reason := why_storage_is_published(settings.backup_storage, settings.cluster):
+        raise ImproperlyConfigured(
+            f"nginx could publish the backups, because {reason}. Give BACKUP_STORAGE a location of its own."
+        )
 
 
 def _web_command(here: Host, workers: int, request_timeout: int) -> list[str]:

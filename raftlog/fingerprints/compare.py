@@ -216,8 +216,8 @@ class Comparison(Component):
         if self._failed_index == held.index or not held.cause.is_refusal:
             return
         self._failed_index = held.index
-        text = f"entry {held.index} has failed on a majority of the hosts: {held.cause.reason}"
-        fields = log_fields("entry_failed", node=self._node_id, index=held.index, reason=held.cause.reason)
+        text = f"entry {held.index} has failed on a majority of the hosts: {held.cause.summary}"
+        fields = log_fields("entry_failed", node=self._node_id, index=held.index, reason=held.cause.summary)
         logger.warning("%s: %s. Its caller gets this error", self._node_id, text, extra=fields)
         if silent:
             with suppress(OSError):  # save_lost_writes() has logged it, and the entry is still in the log
@@ -251,7 +251,7 @@ class Comparison(Component):
                 if value != best:
                     self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")
         elif held is not None and held.cause.is_refusal:
-            here = f"but not on {self._node_id}, which is retrying: {held.cause.reason}"
+            here = f"but not on {self._node_id}, which is retrying: {held.cause.summary}"
             self.undecided = f"entry {index} is applied on the other hosts, {here}"
         else:
             self._diverged(history, index, next(node for node in sorted(values) if values[node] == best))

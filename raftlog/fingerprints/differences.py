@@ -22,6 +22,7 @@ import msgspec
 from raftlog.consensus.entries import COMMAND, HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.exceptions import RaftlogError
 from raftlog.fingerprints.secrets import without_secrets
+from raftlog.redaction import key_without_secrets
 from raftlog.runtime import clock
 from raftlog.state_machine.commands import codec
 from raftlog.state_machine.held import Held
@@ -106,14 +107,27 @@ class RowDifference(msgspec.Struct, frozen=True):
     here: dict[str, Any] | None
     there: dict[str, Any] | None
 
-    def __str__(self) -> str:
-        key = self.key[0] if len(self.key) == 1 else self.key
+    def without_values(self) -> DifferingRow:
+        table, key = self.table, key_without_secrets(self.key)
         if self.here is None or self.there is None:
-            here, there = ("is here", "is not there") if self.here else ("is not here", "is there")
-            return f"row {key!r} of table {self.table} {here} ({self.here or self.there}) and {there}"
-        columns = [name for name in self.here.keys() | self.there.keys() if self.here.get(name) != self.there.get(name)]
-        values = (f"{name} is {self.here.get(name)!r} here, {self.there.get(name)!r} there" for name in columns)
-        return f"row {key!r} of table {self.table}: {', '.join(values)}"
+            return DifferingRow(table, key, [], "here" if self.here is None else "there")
+        names = self.here.keys() | self.there.keys()
+        return DifferingRow(table, key, sorted(name for name in names if self.here.get(name) != self.there.get(name)))
+
+
+class DifferingRow(msgspec.Struct, frozen=True):
+    """What the status and the node's log say about a RowDifference (rule: secrets). `raft digest` shows the values."""
+
+    table: str
+    key: list[Any]  # only its integers
+    columns: list[str]  # those that differ
+    missing: str = ""  # "here" or "there", if only one side has the row
+
+    def __str__(self) -> str:
+        row = f"row {self.key[0] if len(self.key) == 1 else self.key} of table {self.table}"
+        if self.missing:
+            return f"{row} is missing {self.missing}"
+        return f"{row} differs in {', '.join(self.columns)}" if self.columns else f"{row} differs"
 
 
 # The sum of a table
@@ -325,7 +339,7 @@ class Divergence(msgspec.Struct, frozen=True):
     command: str
     version: int
     tables: list[str]
-    rows: list[RowDifference]
+    rows: list[DifferingRow]
     # The node whose rows were compared, or "" if there was none.
     peer: str
 
@@ -398,7 +412,8 @@ class Diagnoser:
         if held.cause.key is not None and self._reader is not None:
             compare = partial(row_difference, asking(self._reader), table=tables[0], key=list(held.cause.key))
             row = self._asking(peer, compare)
-        return self._at_or_before(held.index, BY_HAND, tables, [row] if row else self._rows(tables, peer), peer)
+        rows = [row.without_values()] if row else self._rows(tables, peer)
+        return self._at_or_before(held.index, BY_HAND, tables, rows, peer)
 
     def changed_by_hand(self, table: str, index: int) -> Divergence:
         """Diagnose a table that was found, at `index`, to differ from what the log produced."""
@@ -408,7 +423,7 @@ class Diagnoser:
         return self._at_or_before(index, BY_HAND, [table], [], "")
 
     def _at_or_before(
-        self, index: int, cause: str, tables: list[str], rows: list[RowDifference], peer: str
+        self, index: int, cause: str, tables: list[str], rows: list[DifferingRow], peer: str
     ) -> Divergence:
         """A divergence whose entry is not known. It names the tables of `rows`, or else `tables`."""
         tables = sorted({row.table for row in rows}) or tables
@@ -447,16 +462,16 @@ class Diagnoser:
         if self._is_late():
             raise ScanEnded
 
-    def _rows(self, tables: list[str], peer: str) -> list[RowDifference]:
+    def _rows(self, tables: list[str], peer: str) -> list[DifferingRow]:
         found: list[RowDifference] = []
         if self._reader is None:
-            return found
+            return []
         for table in tables:
             compare = partial(row_differences, asking(self._reader), table=table, is_late=self._is_late)
             found += self._asking(peer, compare) or []
             if len(found) >= MAX_ROWS or self._is_late():
                 break
-        return found[:MAX_ROWS]
+        return [row.without_values() for row in found[:MAX_ROWS]]
 
     def _asking(self, peer: str, question: Callable[[Ask], Any]) -> Any:
         """Return the result of `question`, which queries a peer, or None if the peer does not respond."""

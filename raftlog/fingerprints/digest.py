@@ -28,6 +28,7 @@ from raftlog.fingerprints.differences import (
     sum_rows,
 )
 from raftlog.log_fields import log_fields
+from raftlog.redaction import error_without_values
 from raftlog.runtime import clock
 from raftlog.runtime.component import Component, Request, request
 from raftlog.state_machine.transactions.fingerprint import sum_of
@@ -128,7 +129,7 @@ class Digest(threading.Thread):
         except ScanEnded:
             self.state = ENDED
         except Exception as error:  # noqa: BLE001  (of any driver; status() reports it)
-            self.state, self.error = FAILED, f"{type(error).__name__}: {error}"
+            self.state, self.error = FAILED, error_without_values(f"{type(error).__name__}: {error}")
             logger.warning(
                 "a digest failed: %s. Fix the cause and run `manage.py raft digest` again",
                 self.error,

@@ -1,7 +1,8 @@
 """Redacts secrets, such as session keys, password hashes and tokens, from rows and commands that are displayed.
 
-The status, the admin and the node's log show rows to people who must not be able to log in as the users in them. A
-table, column, command or argument is treated as secret based on its name. The functions are thread-safe.
+Permissions decide who sees a row at all (rule: secrets). This is a second precaution, because those who may view users
+or sessions must still not be able to log in as them. It goes by the name of the table, column, command or argument, and
+so cannot be complete. The functions are thread-safe.
 """
 
 from __future__ import annotations

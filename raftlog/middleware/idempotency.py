@@ -22,6 +22,7 @@ from django.utils.translation import gettext as _
 
 from raftlog.client import propose
 from raftlog.client.idempotent import idempotent
+from raftlog.client.request_name import name_of
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
 from raftlog.log_fields import log_fields
 from raftlog.middleware.unavailable import problem
@@ -117,12 +118,10 @@ class IdempotencyMiddleware:
             return problem(422, "This idempotency key was used for another request", str(error))
         except (NotProposed, OutcomeUnknown) as error:
             logger.warning(
-                "%s %s with idempotency key %r: %s. The client may repeat the request with the same key",
-                request.method,
-                request.path,
-                name.key,
+                "%s with an idempotency key: %s. The client may repeat the request with the same key",
+                name_of(request),
                 error,
-                extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
+                extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
             )
             is_known = isinstance(error, NotProposed) and not hasattr(request, "raftlog_is_committed")
             title = _("Nothing was changed") if is_known else _("The outcome of your request is unknown")
@@ -172,11 +171,11 @@ class IdempotencyMiddleware:
                         once.result = self._recorded(response)
             except ProposalError as error:
                 logger.warning(
-                    "the response for idempotency key %r was not recorded: %s. A repeat will run the view again, "
+                    "the response to %s was not recorded: %s. A repeat will run the view again, "
                     "but not its commands, which have their own keys",
-                    name.key,
+                    name_of(request),
                     error,
-                    extra=log_fields("response_not_recorded", about=name.key, reason=str(error)),
+                    extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
                 )
         return response
 

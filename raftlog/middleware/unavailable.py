@@ -21,6 +21,7 @@ from django.utils.translation import gettext as _
 from raftlog.client import waits
 from raftlog.client.effects import Effects
 from raftlog.client.handling import Retry, handling_of, is_unavailable
+from raftlog.client.request_name import name_of
 from raftlog.client.retry import writes_watched
 from raftlog.log_fields import log_fields
 
@@ -95,14 +96,9 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
         title = _("The outcome of your request is unknown")
         detail = _("Please check whether your change was saved before you submit it again.")
     status = 503 if is_undone or request.method in REPEATABLE else 500
-    logger.warning(
-        "%s %s failed with status %d: %s",
-        request.method,
-        request.path,
-        status,
-        error,
-        extra=log_fields("request_refused", about=f"{request.method} {request.path}", reason=str(error)),
-    )
+    name = name_of(request)
+    fields = log_fields("request_refused", about=name, reason=str(error))
+    logger.warning("%s failed with status %d: %s", name, status, error, extra=fields)
     if settings.DEBUG:
         detail = f"{detail} ({type(error).__name__}: {error})"
     if request.get_preferred_type(["application/problem+json", "application/json", "text/html"]) != "text/html":

@@ -22,6 +22,7 @@ from channels.layers import InMemoryChannelLayer, get_channel_layer
 
 from raftlog.cluster.report import ClusterReport
 from raftlog.log_fields import log_fields
+from raftlog.redaction import without_credentials
 from raftlog.runtime import clock
 from raftlog.runtime.component import request
 from raftlog.runtime.consensus_state import ConsensusState
@@ -125,7 +126,7 @@ class Live:
             now = clock.monotonic()
             if now >= self._warn_at:
                 self._warn_at = now + LOG_INTERVAL
-                reason = f"{type(error).__name__}: {error}"
+                reason = without_credentials(f"{type(error).__name__}: {error}")
                 logger.warning(
                     "live updates are off, so pages poll: %s. Check CHANNEL_LAYERS; the node will retry automatically",
                     reason,

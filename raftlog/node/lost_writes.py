@@ -9,7 +9,7 @@ import json
 import logging
 from typing import Any, Final
 
-from raftlog.cluster.entries import describe_entry, plain
+from raftlog.cluster.entries import ALL_VALUES, describe_entry, plain
 from raftlog.cluster.read_log import columns_of
 from raftlog.conf import Settings
 from raftlog.fingerprints.lost_writes import Rows
@@ -17,6 +17,7 @@ from raftlog.log_fields import log_fields
 from raftlog.runtime.component import Component
 from raftlog.runtime.server import RaftServer
 from raftlog.snapshots.file import rename_durably
+from raftlog.storage.access import create_private
 
 logger = logging.getLogger("raftlog.divergence")
 
@@ -45,12 +46,14 @@ class LostWrites(Component):
             extra=log_fields("writes_lost", node=self._node_id, index=indexes[0], about=str(path), reason=reason),
         )
         with columns_of(self._alias) as columns:
+            payloads = {index: self._read_entry(index) for index in indexes}
             entries = [
-                describe_entry(index, payload, columns) if (payload := self._read_entry(index)) else {"index": index}
-                for index in indexes
+                describe_entry(index, payload, columns, ALL_VALUES) if payload else {"index": index}
+                for index, payload in payloads.items()
             ]
         self._directory.mkdir(mode=0o700, exist_ok=True)
         partial = path.with_suffix(".part")
+        create_private(partial)
         partial.write_text(json.dumps(plain({"reason": reason, "entries": entries, "rows": rows}), indent=2))
         rename_durably(partial, path)
 

@@ -20,6 +20,7 @@ from raftlog.snapshots.file import (
     rename_durably,
     verify_snapshot,
 )
+from raftlog.storage.access import create_private
 from raftlog.storage.filesystem import RealFileSystem
 
 DIRECTORY: Final = "incoming"
@@ -62,6 +63,7 @@ class Incoming:
         if about != self.about or self.received > about.bytes or self.snapshot.exists():
             self.drop()
             self._about.write_bytes(msgspec.json.encode(about))
+            create_private(self._part)
             self.about = about
 
     def append(self, data: bytes) -> None:

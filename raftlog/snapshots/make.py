@@ -39,6 +39,7 @@ from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.files.media import Media
 from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
+from raftlog.storage.access import create_private
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
 # anything is copied. If it raises, no snapshot is created.
@@ -74,8 +75,7 @@ def make_snapshot(
             )
         begun.append((position, base))
 
-    part.unlink(missing_ok=True)
-    part.touch(mode=0o600)
+    create_private(part)
     try:
         with contextlib.ExitStack() as stack:
             stack.enter_context(contents_kept(data_dir))

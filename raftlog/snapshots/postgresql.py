@@ -43,6 +43,7 @@ from raftlog.snapshots.sql_dump import load
 from raftlog.state_machine.port import port_of
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import UpkeepStatement
+from raftlog.storage.access import create_private
 
 POLL: Final = 0.2  # seconds between progress reports
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
@@ -131,10 +132,13 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
                 *_DUMP,
                 *extension_tables.write_rows(connection, file),
                 f"--snapshot={snapshot}",
-                _source(alias),
             )
             _pg_dump(
-                connection, *arguments, to=file, meanwhile=lambda: on_progress(min(path.stat().st_size, size), size)
+                connection,
+                alias,
+                *arguments,
+                to=file,
+                meanwhile=lambda: on_progress(min(path.stat().st_size, size), size),
             )
         rows = {}
         for schema, name in connection.execute(_TABLES).fetchall():
@@ -201,9 +205,10 @@ def make_durable(alias: str) -> int:
 
 
 def dump(alias: str, target: Path) -> None:
-    """Write the whole database to a file for pg_restore. The result is not a snapshot. Raises SnapshotError."""
+    """Write the whole database to a file for pg_restore. It is not a snapshot. Raises SnapshotError, OSError."""
+    create_private(target)
     with _session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
-        _pg_dump(connection, "--format=custom", _source(alias), f"--file={target}")
+        _pg_dump(connection, alias, "--format=custom", f"--file={target}")
 
 
 def estimated_size(alias: str) -> Size:
@@ -362,10 +367,38 @@ def _value(connection: psycopg.Connection[Any], selected: str) -> Any:
 
 
 def _source(alias: str) -> str:
-    """Return pg_dump's argument for the database. The password is passed in the environment instead."""
-    known = {option.keyword.decode() for option in Conninfo.get_defaults()} - {"password"}
+    """Return pg_dump's argument for the database. Every user of the host can read it, so it has no secrets."""
+    known = {option.keyword.decode() for option in Conninfo.get_defaults()} - _secret_options()
     source = {name: value for name, value in _parameters(alias).items() if name in known}
     return f"--dbname={make_conninfo(**source)}"
+
+
+def _secret_options() -> set[str]:
+    options = Conninfo.get_defaults()
+    return {each.keyword.decode() for each in options if each.dispchar == b"*" or each.keyword.startswith(b"scram_")}
+
+
+@contextlib.contextmanager
+def _environment(connection: psycopg.Connection[Any], alias: str) -> Iterator[dict[str, str]]:
+    """Yield the environment in which pg_dump finds the secrets that _source() omits. Raises SnapshotError.
+
+    Only the password has a variable. The others, such as `sslpassword`, need a connection service file.
+    """
+    environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
+    parameters = _parameters(alias)
+    names = sorted(name for name in _secret_options() - {"password"} if parameters.get(name))
+    if not names:
+        yield environment
+        return
+    if service := parameters.get("service") or os.environ.get("PGSERVICE"):  # libpq reads only one service
+        raise SnapshotError(
+            f"pg_dump cannot be given {', '.join(names)} privately, because DATABASES[{alias!r}] uses the connection "
+            f"service {service!r}. Move that from OPTIONS into the service file"
+        )
+    with tempfile.NamedTemporaryFile("w", prefix="raftlog-", encoding="utf-8") as file:
+        file.writelines(["[raftlog]\n", *(f"{name}={parameters[name]}\n" for name in names)])
+        file.flush()
+        yield environment | {"PGSERVICEFILE": file.name, "PGSERVICE": "raftlog"}
 
 
 def _parameters(alias: str) -> dict[str, Any]:
@@ -376,6 +409,7 @@ def _parameters(alias: str) -> dict[str, Any]:
 
 def _pg_dump(
     connection: psycopg.Connection[Any],
+    alias: str,
     *arguments: str,
     to: IO[bytes] | None = None,
     meanwhile: Callable[[], object] = lambda: None,
@@ -386,9 +420,9 @@ def _pg_dump(
             "pg_dump is not installed, but PostgreSQL snapshots require it. Install the PostgreSQL client package "
             "(postgresql-client on Debian), in the server's version or newer"
         )
-    environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
-    with tempfile.TemporaryFile() as errors:
-        with subprocess.Popen(["pg_dump", *arguments], stdout=to, stderr=errors, env=environment) as process:
+    command = ["pg_dump", _source(alias), *arguments]
+    with _environment(connection, alias) as environment, tempfile.TemporaryFile() as errors:
+        with subprocess.Popen(command, stdout=to, stderr=errors, env=environment) as process:
             try:
                 while process.poll() is None:
                     with contextlib.suppress(subprocess.TimeoutExpired):

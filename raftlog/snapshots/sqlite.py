@@ -44,7 +44,7 @@ from raftlog.state_machine.port import port_of
 from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.state_machine.sqlite_connection import connect, file_uri
 from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.storage.access import make_database
+from raftlog.storage.access import create_private, make_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
 BUSY_TIMEOUT_MS: Final = 60_000
@@ -298,7 +298,7 @@ def _with_pages_of(
         return source
     converted = path.with_name(f"{path.name}.pages")
     stack.callback(converted.unlink, missing_ok=True)
-    converted.unlink(missing_ok=True)
+    create_private(converted)
     with contextlib.closing(connect(alias, path, "ro")) as snapshot:
         snapshot.execute(f"PRAGMA page_size = {wanted}")
         snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))

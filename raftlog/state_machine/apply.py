@@ -37,6 +37,7 @@ from raftlog.exceptions import (
     UnknownEntry,
 )
 from raftlog.log_fields import log_fields
+from raftlog.redaction import error_without_values
 from raftlog.runtime.ports import Outcome
 from raftlog.state_machine.batch import Run, after_commit
 from raftlog.state_machine.commands.context import is_applying
@@ -390,7 +391,7 @@ class DatabaseStateMachine:
 
     def _wait_for_database(self, error: DjangoDatabaseError, what: str, delay: float) -> None:
         """Log the error, close the connection and wait. Raises ApplyStopped unless the database is unavailable."""
-        text = f"{what}: {type(error).__name__}: {error}"
+        text = error_without_values(f"{what}: {type(error).__name__}: {error}")
         self._unhealthy(text)
         database = self._database
         if database is None or not is_infrastructure(error, database.driver_error):

@@ -208,7 +208,7 @@ class Dispatcher:
         if cause is not None and status == FAILED and not (is_final and cause.is_refusal and self._watch.has_peers()):
             self._hold_until_confirmed(entry, result, cause)
         elif cause is not None and self._watch.has_peers():
-            raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.reason}; this node pulls a snapshot")
+            raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.summary}; this node pulls a snapshot")
         return result
 
     def _run_command(self, entry: Entry) -> Result:

@@ -29,7 +29,7 @@ class Held(Exception):
         self.index = index
         self.value = value
         self.cause = cause
-        super().__init__(cause.reason)
+        super().__init__(cause.summary)
 
 
 class Watch:

@@ -52,6 +52,15 @@ def make_database(path: str) -> None:
         os.close(descriptor)
 
 
+def create_private(path: Path) -> None:
+    """Create an empty file that only its owner can open, replacing any file or link of that name. Raises OSError.
+
+    Call it before a program or library writes a copy of the database there (rule: private copies).
+    """
+    path.unlink(missing_ok=True)
+    os.close(os.open(path, _OPEN | os.O_CREAT | os.O_EXCL, 0o600))
+
+
 def adopt_database(path: str) -> None:
     """Give an existing SQLite database the mode that its copies get from make_database(). Raises OSError."""
     model = Path(f"{path}-mode")

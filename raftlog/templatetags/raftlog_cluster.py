@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from django import template
-from django.template.defaultfilters import filesizeformat
+from django.utils.html import escape
+from django.utils.safestring import SafeString
+from rich.filesize import decimal
 
 from raftlog import program
 from raftlog.cluster import status as view
@@ -26,11 +29,17 @@ def number_or_dash(value: Any) -> str:
 
 @register.filter
 def size_or_dash(value: Any) -> str:
-    """Format a size in bytes, or return a dash if it is unknown. Templates pass "" for a missing variable."""
-    return "–" if value in (None, "") else filesizeformat(value)
+    """Format bytes as `raft status` does, or return a dash if unknown. Templates pass "" for a missing variable."""
+    return "–" if value in (None, "") else decimal(value)
 
 
 @register.filter
 def milliseconds(value: Any) -> str | None:
     """Format a duration given in seconds, or return None if it is unknown."""
     return view.milliseconds(value or None)
+
+
+@register.filter
+def with_code(text: Any) -> SafeString:
+    """Escape a message, and show what it has in backticks as code."""
+    return SafeString(re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text)))

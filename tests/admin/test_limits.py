@@ -2,7 +2,6 @@
 
 import pytest
 from django.core.management.base import CommandError
-from django.test import RequestFactory
 
 CATASTROPHIC = "(a+)+$"
 
@@ -36,20 +35,3 @@ def test_a_comparison_that_fails_says_why(admin_pages, monkeypatch):
     comparison.begin()
     comparison._thread.join(10)
     assert comparison.error == "CommandError: whatever it was"
-
-
-@pytest.mark.parametrize("may_run", [True, False])
-def test_rows_that_differ_are_shown_to_those_who_may_compare(admin_pages, monkeypatch, may_run):
-    consistency = admin_pages["consistency"]
-    comparison = consistency.Comparison()
-    row = {"key": [1], "reference": {"name": "Ada"}, "node": {"name": "Eve"}}
-    since = {"exact": True, "index": 3}
-    difference = {"node": "b", "table": "bank_account", "since": since, "cause": "a command", "rows": [row]}
-    comparison.found = {"differences": [difference], "reference": "a"}
-    monkeypatch.setattr(consistency, "_comparison", comparison)
-    monkeypatch.setattr(consistency, "sentence", lambda found: "b differs")
-    monkeypatch.setattr(consistency, "hashes", dict)
-    monkeypatch.setattr(consistency, "may", lambda request, permission: may_run)
-    monkeypatch.setattr(consistency, "render", lambda request, template, context: context)
-    shown = consistency.view(RequestFactory().get("/"), {})
-    assert ("Ada" in str(shown["lines"])) is may_run

@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from raftlog.cluster.entries import Columns
+from raftlog.cluster.entries import ALL_VALUES, Columns
 from raftlog.conf import load_settings
 from raftlog.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.state_machine.commands import codec
@@ -65,11 +65,11 @@ PAYMENT = client_payload(
 def test_sessions_passwords_and_tokens_are_hidden_from_the_page_and_from_its_search(
     with_admin, payload, shown, knows_columns
 ):
-    """A session key opens the site as its user, and anybody who may see the log would have it."""
+    """A session key opens the site as its user, so even those who may view every model do not get it."""
     from raftlog.admin import log
 
     columns = (lambda table, digest: TABLES[table]) if knows_columns else (lambda table, digest: None)
-    reader = log.PublicReader(Source(payload), columns, arguments=True)
+    reader = log.PublicReader(Source(payload), columns, ALL_VALUES)
     [entry] = reader.entries(1, 1)
     page = str(log.shown(entry))
     assert [secret for secret in SECRETS if secret in page] == []
@@ -102,7 +102,7 @@ def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where
     monkeypatch.setattr(log, "columns_of", lambda database: contextlib.nullcontext(lambda table, digest: None))
     form = log.FilterForm({"text": "nowhere"})
     assert form.is_valid()
-    page = log.found(load_settings(), form)
+    page = log.found(load_settings(), form, ALL_VALUES)
     assert page["entries"] == []
     assert len(LongSource.read_indices) == log.SCANNED_ENTRIES
     assert (page["scanned"], page["older"]) == ((log.SCANNED_ENTRIES + 1, 2 * log.SCANNED_ENTRIES), log.SCANNED_ENTRIES)

@@ -8,11 +8,14 @@ from django.db import OperationalError
 from django.urls import clear_script_prefix, set_script_prefix
 from msgspec.structs import replace
 
+from raftlog.cluster.entries import ALL_VALUES
 from raftlog.cluster.report import ClusterReport, MemberReport, MemberStatus
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.exceptions import ConfigurationChangeRefused
+from raftlog.management.raft.status import size
 from raftlog.state_machine.commands import codec
+from raftlog.templatetags.raftlog_cluster import size_or_dash, with_code
 from tests.management.raft.test_log import SESSION, START
 
 MIB = 1 << 20
@@ -53,7 +56,7 @@ def log(with_admin):
 def looked(log, sizes, matches=lambda entry: True, last=None):
     """Make a page of the log up to `last`. Returns its indices, the lowest index it looked at, and the bytes read."""
     source = Source(sizes)
-    reader = log.Reader(source, lambda table, digest: None, arguments=True)
+    reader = log.Reader(source, lambda table, digest: None, ALL_VALUES)
     entries, to = reader.newest(matches, 1, last or len(sizes), log.PAGE_ENTRIES, 8 * MIB)
     return [entry["index"] for entry in entries], to, source.bytes_read
 
@@ -241,3 +244,11 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
     assert change.title == "Replace c with d"
     assert change.target.voters == ("a", "d")
     assert change.target.priority_of("d") == 7
+
+
+def test_sizes_are_those_of_raft_status():
+    assert size_or_dash(64 * MIB) == size(64 * MIB) == "67.1 MB"
+
+
+def test_a_command_in_a_message_is_shown_as_code_and_the_rest_is_escaped():
+    assert with_code("Run `raft add <id>` & wait") == "Run <code>raft add &lt;id&gt;</code> &amp; wait"

@@ -32,7 +32,8 @@ LAYERS: list[set[str]] = [
     {"storage"},
     {"coordinator"},
     {"consensus"},
-    {"aliases", "conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"},
+    {"aliases", "conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"}
+    | {"loggers", "redaction"},
 ]
 ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
 SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}

@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from raftlog import loggers
 from raftlog.consensus.events import Event
 from raftlog.log_fields import PREFIX, Fields, log_fields
 from raftlog.runtime.event_fields import FIELD_OF, event_fields, name_of
@@ -29,7 +30,7 @@ def test_each_logger_is_in_the_table_and_no_other():
         node.args[0].value
         for path in SOURCES
         for node in calls(path)
-        if isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger"
+        if isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger" and path.name != "loggers.py"
     }
     assert set(rows("Loggers")) == names
     assert all(name.startswith("raftlog.") for name in names)
@@ -79,3 +80,7 @@ def test_no_field_is_one_that_logging_or_a_project_sets():
         "raftlog_node": "a",
         "raftlog_term": 1,
     }
+
+
+def test_each_logger_is_kept_enabled():
+    assert {f"{loggers.ROOT}.{name}" for name in loggers.CHILDREN} == set(rows("Loggers"))

@@ -47,7 +47,9 @@ django_settings.configure(
     SECRET_KEY="tests only",
     INSTALLED_APPS=["django.contrib.sessions", "raftlog"],
     DATABASES={"default": DATABASE | ({"NAME": str(HOST / "db")} if IS_SQLITE else {})},
-    MEDIA_ROOT=HOST / "backups",
+    STORAGES={
+        "backups": {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": HOST / "backups"}}
+    },
     RAFTLOG={"NODE_ID": "a", "DATA_DIR": HOST / "raft", "SEGMENT_BYTES": 1 << 16},
 )
 django.setup()
@@ -291,7 +293,7 @@ SCENARIOS = {
         "member", "repair --database --from-peers --noinput", [kept_a_copy, waits_for_a_snapshot]
     ),
     "leave": Scenario("alone", "leave --noinput", [is_stock]),
-    "backup": Scenario("alone", "backup --storage default", [lambda: raft("backup --storage default --verify")]),
+    "backup": Scenario("alone", "backup --storage backups", [lambda: raft("backup --storage backups --verify")]),
     "certificates": Scenario("empty", "certificates", [has_a_certificate]),
 }
 

@@ -209,3 +209,11 @@ def test_a_file_that_was_not_stored_whole_does_not_stay(make, storage, log, monk
     append(log, 2)
     make().archive()
     assert stored(storage) == [(1, 7, 0)]
+
+
+@pytest.mark.parametrize("work", ["archive", "back_up_if_due"])
+def test_nothing_is_stored_where_the_site_would_serve_it(make, storage, settings, tmp_path, work):
+    settings.MEDIA_ROOT = tmp_path / "media"
+    with pytest.raises(module.BackupError, match="is inside MEDIA_ROOT"):
+        getattr(make(), work)()
+    assert storage.listdir("") == ([], [])

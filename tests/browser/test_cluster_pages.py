@@ -103,6 +103,7 @@ def test_an_election_is_seen_on_the_page_without_reload(browser, all_up, tmp_pat
     assert took < 2
     assert tab.page.evaluate("window.notReloaded")
     tab.wait_for_text(".rl-warnings", "python manage.py raft run")
+    assert "`" not in tab.text("#content")
     tab.page.emulate_media(color_scheme="dark")
     tab.shoot(tmp_path, "cluster-dark")
     tab.open("elections")
@@ -247,10 +248,14 @@ def test_under_gunicorn_the_charts_fill_and_the_pages_follow_the_cluster(browser
         assert tab.page.eval_on_selector(".breadcrumbs", colour) == "rgb(38, 75, 93)"
         for chart in ("writes", "latency", "lag"):  # the login was a write
             tab.page.wait_for_selector(f"#rl-chart-{chart} polyline", state="attached")
+            top, middle, bottom = map(float, tab.text(f"#rl-scale-{chart}").replace(",", "").split())
+            assert (top, bottom) == (2 * middle, 0)
+            assert top > 0
         tab.open("members")
         tab.wait_for_text(".rl-live.rl-on", "Updates every 2 seconds.")
         all_up["a"].kill()
         tab.wait_for_text(".rl-live.rl-off", "This host's node is not responding")
+        assert "`" not in tab.text("#content")
         all_up["a"].start()
         tab.wait_for_text(".rl-live.rl-on", "Updates every 2 seconds.")
         all_up["c"].kill()

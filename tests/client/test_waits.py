@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.client import in_flight, waits
+from raftlog.client import waits
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.runtime import clock
 
@@ -86,19 +86,3 @@ def test_a_slow_statement_that_waits_for_nothing_is_not_logged(time, caplog):
     with Wait(WaitEvent.PRIMARY):
         time.now = 60.0
     assert not caplog.records
-
-
-@pytest.mark.parametrize(
-    "signal",
-    [
-        {"environ": {"REQUEST_METHOD": "GET", "PATH_INFO": "/é\n".encode().decode("latin-1"), "QUERY_STRING": "a=1"}},
-        {"scope": {"method": "GET", "path": "/é\n", "query_string": b"a=1"}},
-    ],
-)
-def test_a_request_is_named_on_one_line_without_its_query(signal):
-    in_flight._begin(**signal)
-    try:
-        assert waits.owner().startswith("GET /%C3%A9%0A in ")
-    finally:
-        in_flight._end()
-    assert "GET" not in waits.owner()

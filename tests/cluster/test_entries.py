@@ -7,7 +7,7 @@ from decimal import Decimal
 
 import msgspec
 
-from raftlog.cluster.entries import Columns, describe, line_of, plain
+from raftlog.cluster.entries import ALL_VALUES, NO_VALUES, Columns, describe, line_of, plain
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import (
     COMMAND,
@@ -48,7 +48,8 @@ def columns_of(table, digest):
 
 
 def entry_of(payload, *, arguments=True):
-    [entry] = describe(EntryBatch(7, [Run(count=1, term=3, log_time=TIME)], [payload]), columns_of, arguments=arguments)
+    visible = ALL_VALUES if arguments else NO_VALUES
+    [entry] = describe(EntryBatch(7, [Run(count=1, term=3, log_time=TIME)], [payload]), columns_of, visible)
     return entry
 
 

@@ -162,6 +162,13 @@ def test_a_project_without_wsgi_gets_the_asgi_worker(render, settings):
     assert " shop.asgi:application --worker-class=asgi " in render()["my-shop-web.service"]
 
 
+def test_backups_that_nginx_would_publish_are_refused(render, settings, tmp_path):
+    settings.STORAGES = {**settings.STORAGES, "backups": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
+    node = conf.load_settings({"DATA_DIR": tmp_path / "raft", "BACKUP_STORAGE": "backups"})
+    with pytest.raises(ImproperlyConfigured, match=r"could publish the backups, because .* is inside MEDIA_ROOT"):
+        plan(node, node.members, Choices(name="shop", user="daemon", output=tmp_path, workers=2))
+
+
 def test_what_would_not_work_or_would_publish_the_database_is_refused(render, settings, tmp_path):
     with pytest.raises(ImproperlyConfigured, match=r"Port 18002 on 127\.0\.0\.1 is needed twice"):
         render(web_port=18002)

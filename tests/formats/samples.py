@@ -12,7 +12,7 @@ import msgspec
 from msgspec import inspect
 
 import raftlog
-from raftlog.cluster.entries import KIND_NAMES, describe_entry, plain
+from raftlog.cluster.entries import ALL_VALUES, KIND_NAMES, describe_entry, plain
 from raftlog.consensus import entries as kinds
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.state_machine import features
@@ -188,7 +188,7 @@ def payloads():
 
 
 def described(payload):
-    return plain(describe_entry(1, payload, lambda table, digest: None))
+    return plain(describe_entry(1, payload, lambda table, digest: None, ALL_VALUES))
 
 
 def constants():

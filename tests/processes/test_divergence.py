@@ -148,25 +148,20 @@ DELETE = f"DELETE FROM {TABLE} WHERE name = 'account 4'"
 
 
 @pytest.mark.parametrize(
-    ("role", "sql", "here", "there"),
-    [
-        (0, INSERT, {"id": 5000, "name": "by hand"}, None),
-        (2, DELETE, None, {"name": "account 4", "balance": 4}),
-    ],
+    ("role", "sql", "name", "missing"),
+    [(0, INSERT, "by hand", "there"), (2, DELETE, "account 4", "here")],
     ids=["insert on the leader", "delete on a follower"],
 )
-def test_a_row_edited_by_hand_is_found_and_named(cluster, role, sql, here, there):
+def test_a_row_edited_by_hand_is_found_and_named(cluster, role, sql, name, missing):
     victim = roles(cluster)[role]
     began = clock.monotonic()
     edit(cluster[victim], sql)
     found = wait_for_divergence(cluster, victim, began)
     assert (found["cause"], found["tables"], found["command"]) == ("not by an entry", [TABLE], "")
     (row,) = found["rows"]
-    key = (here or there).get("id") or row["key"][0]
-    assert (row["table"], row["key"]) == (TABLE, [key])
-    for snapshot, expected in ((row["here"], here), (row["there"], there)):
-        assert (snapshot is None) == (expected is None)
-        assert expected is None or expected.items() <= snapshot.items()
+    assert (row["table"], row["missing"]) == (TABLE, missing)
+    assert row["key"] == [5000] or sql != INSERT
+    assert repr(name) not in str(cluster[victim].status(timeout=10)) + cluster[victim].log_file.read_text()
     assert_serves_no_reads(cluster[victim])
     if role == 0:
         assert_kept_apart(cluster, victim)
@@ -190,7 +185,7 @@ def test_an_edit_of_an_unhashed_table_is_found_when_the_majority_has_established
     edit(cluster[victim], f"UPDATE {TABLE} SET balance = -1 WHERE name = 'account 7'")
     statuses = cluster.wait_for(lambda found: bool(found[victim] and found[victim]["divergence"]), BOUND, "it knows")
     assert [name for name, status in statuses.items() if status and status["divergence"]] == [victim]
-    assert statuses[victim]["divergence"]["rows"][0]["here"]["balance"] == -1
+    assert statuses[victim]["divergence"]["rows"][0]["columns"] == ["balance"]
     heal(cluster, victim)
 
 
@@ -202,7 +197,7 @@ def test_a_row_edited_while_the_node_was_down_is_found_when_it_is_back(cluster):
     cluster.wait_for(lambda found: found[victim] is not None, BOUND, "it is back")
     found = wait_for_divergence(cluster, victim, clock.monotonic())
     assert found["tables"] == [TABLE]
-    assert [(row["here"]["balance"], row["there"]["balance"]) for row in found["rows"]] == [(777, 3)]
+    assert [row["columns"] for row in found["rows"]] == [["balance"]]
     # It remembers across restarts, until it is healed.
     cluster[victim].stop()
     cluster[victim].start()
@@ -218,7 +213,6 @@ def test_a_row_edited_while_the_node_was_down_is_found_when_it_is_back(cluster):
 )
 def test_a_command_that_is_not_deterministic_is_found_and_named(cluster, role, call, name):
     victim = roles(cluster)[role]
-    pid = cluster[victim].pid
     by = next(node for node in cluster if node.node_id != victim)
     by.manage(*SHELL, f"{IMPORTS}\n{call.format(victim=victim)}", timeout=BOUND)
     applied = by.status(timeout=10)["last_applied"]
@@ -229,8 +223,8 @@ def test_a_command_that_is_not_deterministic_is_found_and_named(cluster, role, c
     )
     assert found["is_exact"]
     assert found["index"] <= applied
-    rows = [(row["table"], row["here"]["balance"], row["there"]["balance"]) for row in found["rows"]]
-    assert rows == ([(TABLE, pid, 0)] if name == "throw" else [])
+    rows = [(row["table"], row["columns"]) for row in found["rows"]]
+    assert rows == ([(TABLE, ["balance"])] if name == "throw" else [])
     assert_serves_no_reads(cluster[victim])
     # Replayed, the command would do it again: so the third gets a copy of what the others have.
     heal(cluster, victim, copy_from=by)

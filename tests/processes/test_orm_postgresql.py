@@ -102,5 +102,5 @@ def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path, server)
         found = cluster[victim].status(timeout=10)["divergence"]
         assert (found["cause"], found["tables"]) == ("not by an entry", ["bank_account"])
         (row,) = found["rows"]
-        assert int(row["here"]["balance"]) == int(row["there"]["balance"]) + 1
+        assert row["columns"] == ["balance"]
         cluster.wait_for_leader(timeout=60, other_than=[victim])

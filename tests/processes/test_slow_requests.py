@@ -81,7 +81,9 @@ def test_a_held_lock_names_the_host_process_and_request_of_its_holder(cluster):
         held.result()
         text = find(cluster, "A held lock")
         assert f"for lock holder.py {application.name}" in text
-        assert re.search(rf"GET /write/5/ in .* \(process \d+\) on \S+ \(node {holder.node_id}\) has held", text)
+        assert re.search(
+            rf"GET /write/<int:seconds>/ in .* \(process \d+\) on \S+ \(node {holder.node_id}\) has held", text
+        )
         assert "secret" not in text
     assert samples(waiter, "raftlog_wait_seconds_sum")["lock",] > 1
 

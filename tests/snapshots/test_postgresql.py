@@ -2,7 +2,9 @@
 
 import os
 import shutil
+import subprocess
 import threading
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -21,6 +23,7 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.metadata.tables import ensure_tables
 from tests import services
 from tests.backends import postgresql
+from tests.backup.test_private import mode_of, no_umask
 from tests.snapshots.test_project_functions import Member, compared
 from tests.state_machine.log import apply_all, opened
 
@@ -393,3 +396,27 @@ def test_the_nodes_connections_write_although_the_projects_are_read_only(databas
     adopt._drop_own_tables(ALIAS)
     adopt._migrate_own_app(ALIAS)
     assert empty._drop_everything(ALIAS, tmp_path / "dump")
+
+
+def test_a_dump_is_private_whatever_the_umask(database, tmp_path):
+    with no_umask():
+        module.dump(ALIAS, tmp_path / "dump")
+    assert (tmp_path / "dump").stat().st_size > 0
+    assert mode_of(tmp_path / "dump") == 0o600
+
+
+def test_the_arguments_of_pg_dump_have_no_secret(database, tmp_path, monkeypatch):
+    """Every user of the host can read them in the list of processes."""
+    parameters, start, seen = module._parameters, subprocess.Popen, []
+
+    def watched(arguments, *, env, **options):
+        service_file = Path(env["PGSERVICEFILE"])
+        seen.append(
+            ("sesame" in str(arguments), "sslpassword=sesame" in service_file.read_text(), mode_of(service_file))
+        )
+        return start(arguments, env=env, **options)
+
+    monkeypatch.setattr(module, "_parameters", lambda alias: parameters(alias) | {"sslpassword": "sesame"})
+    monkeypatch.setattr(subprocess, "Popen", watched)
+    module.dump(ALIAS, tmp_path / "dump")
+    assert seen == [(False, True, 0o600)]

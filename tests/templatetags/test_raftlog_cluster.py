@@ -18,7 +18,7 @@ def render(text, **values):
         ("number_or_dash", 1234567, "1,234,567"),
         ("number_or_dash", 0, "0"),
         ("number_or_dash", None, "–"),
-        ("size_or_dash", 2048, "2.0\xa0KB"),
+        ("size_or_dash", 2048, "2.0 kB"),
         ("size_or_dash", None, "–"),
         ("role_word", "pre_candidate", "pre-candidate"),
         ("milliseconds", 0.0123, "12.3 ms"),

@@ -45,6 +45,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output, table, utc
 from raftlog.snapshots.file import SnapshotHeader, read_header
+from raftlog.snapshots.published import why_path_is_published, why_storage_is_published
 
 NOT_LEADER: Final = 3
 SHOWN_TABLES: Final = 20  # --json lists them all
@@ -90,6 +91,9 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
             f"STATE_MACHINE is {settings.state_machine!r}, so there is no database to back up. Remove that setting."
         )
     describe, name = describe_here(settings), options["file"]
+    reason = why_path_is_published(name) if name else why_storage_is_published(options["storage"], settings.cluster)
+    if reason:
+        raise CommandError(f"The site could publish this backup, because {reason}. Choose a place that nothing serves.")
     deleted: list[str] = []
     with output.progress("backup") as on_progress:
         if name:

@@ -28,7 +28,7 @@ from django.core.management.base import CommandError, CommandParser
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 
-from raftlog.cluster.entries import KIND_NAMES, line_of, plain
+from raftlog.cluster.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
 from raftlog.cluster.read_log import Matches, Reader, columns_of, open_source
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
@@ -50,7 +50,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--since", metavar="TIME", help="earliest log time, such as 2026-03-01T12:00:00")
     parser.add_argument("--until", metavar="TIME", help="latest log time")
     parser.add_argument("--grep", metavar="REGEX", help="only entries whose output line matches")
-    parser.add_argument("--no-arguments", action="store_true", help="hide command arguments and row values")
+    parser.add_argument("--no-arguments", action="store_true", help="hide arguments, row values and SQL text")
     parser.add_argument("--follow", action="store_true", help="keep printing new entries")
     parser.add_argument("--node", metavar="ID", help="read from this member")
     parser.add_argument("--data-dir", metavar="PATH", help="read from this data directory")
@@ -64,7 +64,8 @@ def run(options: dict[str, Any], output: Output) -> None:
         contextlib.closing(open_source(settings, options["node"], options["data_dir"])) as source,
         columns_of(settings.database) as columns,
     ):
-        show(Reader(source, columns, arguments=not options["no_arguments"]), matches, options, output)
+        visible = NO_VALUES if options["no_arguments"] else ALL_VALUES
+        show(Reader(source, columns, visible), matches, options, output)
 
 
 def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Output) -> None:
@@ -99,7 +100,7 @@ def show_entry(entry: dict[str, Any], output: Output) -> None:
 
 def format_entry(entry: dict[str, Any]) -> str:
     mark = "*" if entry["committed"] is False else " "
-    timestamp = entry["time"].removesuffix("+00:00")
+    timestamp = entry["time"].removesuffix("+00:00") if time_of(entry) else f"{'-':<23}"
     return f"{entry['index']:>9}{mark} {entry['term']:>4}  {timestamp}  {entry['kind']:<13} {line_of(entry)}".rstrip()
 
 

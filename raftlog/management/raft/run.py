@@ -29,7 +29,7 @@ from django.db import DatabaseError
 from django.utils.module_loading import import_string
 
 import raftlog
-from raftlog import conf
+from raftlog import conf, loggers
 from raftlog.admin.links import LinkedPages
 from raftlog.backup.elsewhere import find_member
 from raftlog.client.this_process import current_node
@@ -97,6 +97,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     try:
         pages = LinkedPages(settings)
         site = pages.beside(site_application())
+        loggers.ensure_output()
         return run_node(settings, site, requests_of(pages), on_ready=on_ready, on_waiting=output.line)
     except DirectoryInUse:
         raise  # another node is running here, so there is no exit reason to record for `raft status`

@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
+from django.apps import apps
+from django.core.management import get_commands
 
 from raftlog.consensus.entries import ClientHeader
 from raftlog.runtime.ports import APPLIED, REFUSED, UNKNOWN, Outcome
@@ -216,10 +218,12 @@ MAX_PROGRAM_BYTES: Final = 200
 
 
 def this_program() -> str:
-    """For example "manage.py runserver (process 4711) on web-1". Options are omitted, as they may hold secrets."""
+    """For example "manage.py runserver (process 4711) on web-1". Other arguments may be secrets."""
     path = Path(sys.argv[0] if sys.argv else "")
     words = [path.parent.name if path.name == "__main__.py" else path.name or "python"]
-    words += [word for word in sys.argv[1 : 3 if "raft" in sys.argv[1:2] else 2] if not word.startswith("-")]
+    if apps.apps_ready and (command := "".join(sys.argv[1:2])) in get_commands():
+        subcommand = sys.argv[2:3] if command == "raft" else []
+        words += [command, *(word for word in subcommand if not word.startswith("-"))]
     return f"{' '.join(words)[:100]} (process {os.getpid()}) on {socket.gethostname()[:60]}"
 
 

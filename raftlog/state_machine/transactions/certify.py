@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.coordinator.messages import RowName
+from raftlog.redaction import error_without_values
 from raftlog.state_machine.transactions.row_ids import ids_of, is_packed
 from raftlog.state_machine.transactions.table_schema import MANY_VALUES
 from raftlog.state_machine.transactions.versions import BaseVersions
@@ -71,6 +72,11 @@ class Unexplained(NamedTuple):
     key: tuple[Any, ...] | None
     reason: str
     is_refusal: bool = False
+
+    @property
+    def summary(self) -> str:
+        """The reason for the status and the node's log. Only the caller gets the values (rule: secrets)."""
+        return error_without_values(self.reason)
 
 
 class Refused(Exception):

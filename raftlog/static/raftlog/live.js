@@ -8,7 +8,13 @@
     let samples = [];
 
     const setStatus = (text, on) => {
-        if (status.textContent !== text) status.textContent = text;
+        if (status.dataset.text !== text) {
+            status.dataset.text = text;
+            // Every second part was in backticks.
+            status.replaceChildren(...text.split("`").map((part, number) => {
+                return number % 2 ? Object.assign(document.createElement("code"), {textContent: part}) : part;
+            }));
+        }
         status.classList.toggle("rl-on", on);
         status.classList.toggle("rl-off", !on);
     };
@@ -80,7 +86,7 @@
                 return;
             }
             const x = 300 * (KEPT - values.length + number) / (KEPT - 1);
-            points.push(x.toFixed(1) + "," + (78 - 74 * value / top).toFixed(1));
+            points.push(x.toFixed(1) + "," + (76 - 72 * value / top).toFixed(1));
         });
         return runs.filter((points) => points.length).map((points) => {
             const polyline = document.createElementNS("http://www.w3.org/2000/svg", "polyline");
@@ -91,11 +97,27 @@
         });
     };
 
+    // The top of a scale is 2, 4 or 10 times a power of ten, so that its middle is a round number too.
+    const roundUp = (value) => {
+        const power = 10 ** Math.floor(Math.log10(value));
+        return power * [1, 2, 4, 10].find((factor) => factor * power >= value);
+    };
+
+    const drawScale = (name, svg, top) => {
+        const [upper, middle] = document.getElementById("rl-scale-" + name).children;
+        [upper.textContent, middle.textContent] = [top.toLocaleString(), (top / 2).toLocaleString()];
+        const grid = document.createElementNS("http://www.w3.org/2000/svg", "path");
+        grid.setAttribute("d", "M0 4H300 M0 40H300 M0 76H300");
+        grid.setAttribute("class", "rl-grid");
+        svg.append(grid);
+    };
+
     const draw = (name, series, text) => {
         const svg = document.getElementById("rl-chart-" + name);
         if (!svg) return;
-        const top = Math.max(1e-9, ...series.flat().filter((value) => value !== null && value !== undefined));
+        const top = roundUp(Math.max(2, ...series.flat().filter((value) => value !== null && value !== undefined)));
         svg.replaceChildren();
+        drawScale(name, svg, top);
         samples.forEach((sample, number) => {
             // Mark an election: the term differs from the previous sample's.
             if (number && sample.term !== samples[number - 1].term) {

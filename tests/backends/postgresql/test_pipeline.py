@@ -169,6 +169,7 @@ def test_results_and_rows_do_not_depend_on_the_mode():
     assert found[0] == found[1] == found[2]
     reasons = " ".join(decode_apply_result(outcome.result).reason for outcome in outcomes)
     assert all(text in reasons for text in ("no longer exists", "differs from", "duplicate key"))
+    assert "row ['…'] of table" in reasons  # a key may be a secret
     assert sum(outcome.status == APPLIED for outcome in outcomes) > 10
 
 
@@ -206,7 +207,8 @@ def test_a_batch_that_is_the_victim_of_a_deadlock_is_applied_again(monkeypatch, 
 def test_a_transaction_that_blocks_a_batch_is_cancelled(caplog):
     with started() as node:
         node.apply(order(1), order(2))
-        node.other.execute("BEGIN; SELECT FROM parent FOR UPDATE")
+        node.other.execute("BEGIN; SELECT 'sesame' FROM parent FOR UPDATE")
         node.apply(order(3))
         wait_until(lambda: "blocked the log" in caplog.text)
+        assert "sesame" not in caplog.text
         node.other.close()

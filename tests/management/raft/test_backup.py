@@ -12,6 +12,7 @@ from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.log_base import LogBase
 from raftlog.management.raft import backup
 from raftlog.state_machine.apply import DatabaseStateMachine
+from tests.backup.test_private import mode_of, no_umask
 from tests.state_machine.conftest import sqlite_database
 from tests.state_machine.log import CLUSTER, START, apply_all, opened
 from tests.state_machine.warehouse.commands import add_item
@@ -135,3 +136,20 @@ def test_a_retired_secret_verifies_backups_and_admits_no_member(applied, tmp_pat
     assert use(new, RETIRED_SECRET_KEYS=[old]) == keys
     raft("backup", "--verify", path)
     raft("restore", path, "--replace", "--noinput", "--move-aside", "1")
+
+
+@pytest.mark.parametrize("target", [["{media}/copy"], ["{media}/../link/copy"], ["--storage", "backups"]])
+def test_a_backup_is_not_made_where_the_site_would_serve_it(applied, settings, tmp_path, target):
+    settings.MEDIA_ROOT = media = tmp_path / "media"
+    settings.STORAGES = {"backups": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
+    media.mkdir()
+    (tmp_path / "link").symlink_to(media)
+    with pytest.raises(CommandError, match="is inside MEDIA_ROOT"):
+        raft("backup", *(word.format(media=media) for word in target))
+    assert list(media.iterdir()) == []
+
+
+def test_a_backup_in_a_file_is_private_whatever_the_umask(applied, tmp_path):
+    with no_umask():
+        raft("backup", str(tmp_path / "copy"))
+    assert mode_of(tmp_path / "copy") == 0o600

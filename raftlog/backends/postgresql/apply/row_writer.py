@@ -14,6 +14,7 @@ from raftlog.backends.postgresql.capture.row_text import Image, record
 from raftlog.backends.postgresql.schema import row_sql
 from raftlog.backends.postgresql.schema.rows import StoredRow, TableRows
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.redaction import key_without_secrets
 from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
 from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates, row_hash
 
@@ -102,4 +103,4 @@ class RowWriter:
             return with_key.pop()
         name = self._table.name
         problem = "differs from what the transaction saw" if with_key else "no longer exists"
-        raise Refused(ApplyStatus.CONFLICT, f"row {list(key)!r} of table {name} {problem}", (name, key))
+        raise Refused(ApplyStatus.CONFLICT, f"row {key_without_secrets(key)} of table {name} {problem}", (name, key))

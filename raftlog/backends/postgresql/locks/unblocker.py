@@ -28,7 +28,7 @@ SELECT a.backend_xid IS NULL AND bool_and(granted AND mode = 'AccessShareLock')
 FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE l.pid = a.pid"""
 # Such readers get as long as they would on a standby of PostgreSQL's own replication, where -1 means no limit.
 _UNBLOCK: Final = f"""
-SELECT a.pid, coalesce(a.application_name, ''), a.state, left(a.query, 200),
+SELECT a.pid, coalesce(a.application_name, ''), a.state,
     CASE WHEN is_reader AND %(exempts_readers)s
          THEN CASE WHEN delay >= 0 AND (%(waited)s::jsonb ->> a.pid::text)::float >= delay
                    THEN pg_terminate_backend(a.pid) END
@@ -114,14 +114,13 @@ class Unblocker(threading.Thread):
                 blockers = connection.execute(_UNBLOCK, arguments | {"pid": self._pid}).fetchall()
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
             seen = self._open
-            for pid, name, state, query, was_signalled in blockers:
-                if was_signalled:
+            for pid, name, state, was_signalled in blockers:
+                if was_signalled:  # its statement is not logged, because that includes the parameters
                     logger.warning(
                         "database process %d (%s, %s) blocked the log and was cancelled. Shorten its transaction if "
-                        "this happens often: %s",
+                        "this happens often",
                         pid,
                         name or "no name",
                         state,
-                        query,
                         extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
                     )

@@ -17,6 +17,7 @@ from raftlog.backends.sqlite3.apply.references import References, related_tables
 from raftlog.backends.sqlite3.capture.proof import run_proved
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
 from raftlog.exceptions import InvalidEntry
+from raftlog.redaction import key_without_secrets
 from raftlog.state_machine.metadata.changes import ChangeCollector, Group
 from raftlog.state_machine.metadata.running_hash import encode_differences
 from raftlog.state_machine.sqlite.config import switch_triggers
@@ -365,11 +366,14 @@ class TransactionEntry:
         found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
         if len(found) != 1:
             row = (table_schema.name, tuple(key)) if before else None
-            raise Refused(ApplyStatus.CONFLICT, f"row {key!r} of table {table_schema.name} no longer exists", row)
+            reason = f"row {key_without_secrets(key)} of table {table_schema.name} no longer exists"
+            raise Refused(ApplyStatus.CONFLICT, reason, row)
         # In a schema entry, rows may differ from those that the transaction saw until they are compared with the
         # origin's, and certify() has already checked that nothing has changed since its base.
         if not self.is_schema and before and row_hash(found[0]) != before:
-            reason = f"row {key!r} of table {table_schema.name} differs from what the transaction saw"
+            reason = (
+                f"row {key_without_secrets(key)} of table {table_schema.name} differs from what the transaction saw"
+            )
             raise Refused(ApplyStatus.CONFLICT, reason, (table_schema.name, tuple(key)))
         image: tuple[Any, ...] = found[0]
         return image
