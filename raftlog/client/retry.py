@@ -1,8 +1,8 @@
 """Retries after a conflict.
 
-`retry()` is the only loop. Its callers decide what an attempt is and when to give up: `retry_on_conflict` and
-RetryConflictsMiddleware for a unit of work, the backends for a statement in autocommit mode, and the node for a
-command.
+`retry()` is the only synchronous loop. Its callers decide what an attempt is and when to give up:
+`retry_on_conflict` and RetryConflictsMiddleware for a unit of work, the backends for a statement in autocommit mode,
+and the node for a command.
 
 Rule: retries.
 """
@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any, Final, ParamSpec, TypeVar
 
-from asgiref.sync import iscoroutinefunction
+from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
@@ -97,24 +97,46 @@ def run_with_retries(work: Callable[[], Result], contention: Contention) -> Resu
     def run(attempt: int) -> Result:
         if attempt > 1:
             pause(attempt - 1)
-        with Effects(attempt, saved, contention) as this, writes_watched(this):
-            try:
-                result = work()
-                if not this.must_retry:
-                    return result
-            except Restart as restart:
-                if restart.effects is not this:
-                    raise
-            except Exception as error:
-                this.has_conflicted |= is_retried(error)
-                if not this.must_retry:
-                    raise
-            finally:
-                if this.has_conflicted and not this.count:
-                    forget_keys(this.inserted)
-        raise _MustRetry
+        with _attempt(attempt, saved, contention) as this, writes_watched(this):
+            return work()
 
     return retry(run, lambda _, conflict: isinstance(conflict, _MustRetry))
+
+
+async def arun_with_retries(work: Callable[[], Awaitable[Result]], contention: Contention) -> Result:
+    """Like run_with_retries(), for a coroutine function."""
+    saved: SavedFiles = {}
+    attempt = 1
+    while True:
+        try:
+            with _attempt(attempt, saved, contention) as this:
+                async with awrites_watched(this):
+                    return await work()
+        except _MustRetry:
+            effects.note_retry()
+        await sync_to_async(pause)(attempt)
+        attempt += 1
+
+
+@contextmanager
+def _attempt(number: int, saved: SavedFiles, contention: Contention) -> Iterator[Effects]:
+    """Wrap one attempt. If it must be retried, _MustRetry replaces its result or its exception."""
+    with Effects(number, saved, contention) as this:
+        try:
+            yield this
+            if not this.must_retry:
+                return
+        except Restart as restart:
+            if restart.effects is not this:
+                raise
+        except Exception as error:
+            this.has_conflicted |= is_retried(error)
+            if not this.must_retry:
+                raise
+        finally:
+            if this.has_conflicted and not this.count:
+                forget_keys(this.inserted)
+    raise _MustRetry
 
 
 def refuse_inside_atomic(name: str) -> None:
@@ -149,6 +171,17 @@ def writes_watched(work: Effects) -> Iterator[None]:
     finally:
         for wrappers in watched:  # execute_wrapper() would remove the last one, which a signal handler may have added
             wrappers.remove(_watch)
+
+
+@asynccontextmanager
+async def awrites_watched(work: Effects) -> AsyncIterator[None]:
+    """Like writes_watched(), for the thread in which sync_to_async() runs this task's queries."""
+    stack = ExitStack()
+    try:
+        await sync_to_async(stack.enter_context)(writes_watched(work))
+        yield
+    finally:
+        await sync_to_async(stack.close)()
 
 
 def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:

@@ -10,7 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from raftlog.client import effects
 from raftlog.client.contention import Contention
 from raftlog.client.handling import is_retried
-from raftlog.client.retry import run_with_retries
+from raftlog.client.retry import arun_with_retries, run_with_retries
 from raftlog.middleware.recorded_request import RecordedRequest
 from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
 
@@ -24,20 +24,29 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
     """
 
     def respond(self, request: HttpRequest) -> HttpResponse:
-        if getattr(request, "_read_started", False):  # by an earlier middleware, so the body cannot be recorded
+        if not can_record(request):
             return super().respond(request)
         recorded = RecordedRequest(request)
 
         def attempt() -> HttpResponse:
             recorded.rewind()
-            response = super(RetryConflictsMiddleware, self).respond(request)
-            work, conflict = effects.current(), request.__dict__.get("raftlog_conflict")
-            if conflict is not None and not (work and work.must_retry):
-                raise conflict  # another thread has committed since, and the placeholder must not reach the client
-            return response
+            return unless_placeholder(request, self.get_response(request))
 
         response = run_with_retries(attempt, Contention((request.method, request.path)))
         response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]  # it may still read the body
+        return response
+
+    async def arespond(self, request: HttpRequest) -> HttpResponse:
+        if not can_record(request):
+            return await super().arespond(request)
+        recorded = RecordedRequest(request)
+
+        async def attempt() -> HttpResponse:
+            recorded.rewind()
+            return unless_placeholder(request, await self.get_response(request))
+
+        response = await arun_with_retries(attempt, Contention((request.method, request.path)))
+        response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]
         return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
@@ -49,3 +58,16 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
         request.raftlog_conflict = exception  # type: ignore[attr-defined]
         # 500, so that SessionMiddleware does not save the view's changes of the session.
         return HttpResponse(f"{exception}; retrying", status=500)
+
+
+def can_record(request: HttpRequest) -> bool:
+    """Return False if an earlier middleware has begun to read the body."""
+    return not getattr(request, "_read_started", False)
+
+
+def unless_placeholder(request: HttpRequest, response: HttpResponse) -> HttpResponse:
+    """Return the response of an attempt. Raises its conflict if that has got a placeholder, but no retry follows."""
+    work, conflict = effects.current(), request.__dict__.get("raftlog_conflict")
+    if conflict is not None and not (work and work.must_retry):
+        raise conflict  # another thread has committed since, and the placeholder must not reach the client
+    return response

@@ -5,16 +5,20 @@ The header follows the draft of the IETF httpapi working group.
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import hashlib
 import json
 import logging
 import os
+import re
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Generator, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from typing import Any, Final
 
+from asgiref.sync import sync_to_async
+from django.conf import settings
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.urls import Resolver404, resolve
@@ -25,6 +29,7 @@ from raftlog.client.idempotent import idempotent
 from raftlog.client.request_name import name_of
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
 from raftlog.log_fields import log_fields
+from raftlog.middleware.base import Middleware
 from raftlog.middleware.unavailable import problem
 from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
 
@@ -37,14 +42,21 @@ FORMS: Final = ("application/x-www-form-urlencoded", "multipart/form-data")
 # The session attributes that a view can change. Logging in creates a new key.
 SESSION_STATE: Final = ("_session_cache", "_session_key", "accessed", "modified")
 CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time a form is rendered
+# The scope that all clients without credentials share. Their requests run once, but no response is recorded.
+ANONYMOUS: Final = "anonymous"
+
+# The handling of a request, which is the same for synchronous and asynchronous views. If the view must run, the
+# generator yields a context to run it in, and is sent the view's response. It returns the response for the client.
+Steps = Generator[AbstractContextManager[None], HttpResponse, HttpResponse]
 
 
-class IdempotencyMiddleware:
+class IdempotencyMiddleware(Middleware):
     """Replays the recorded response, without running the view, if a request's `Idempotency-Key` was used before.
 
     Put it after `AuthenticationMiddleware`, so that each user has their own keys. Like `ATOMIC_REQUESTS`, it runs the
     view in a transaction. That transaction also records the response, so either both commit or neither does. An invalid
-    key gets a 400 response, and a key that was used for a different request gets 422.
+    key gets a 400 response, and a key that was used for a different request gets 422. A client without
+    credentials gets 409 for a repeat, because nothing shows that it has sent the first request.
 
     A view marked with `@transaction.non_atomic_requests` runs outside a transaction. Its commands get keys derived from
     the request's key, so that they are not applied again if the view is repeated.
@@ -53,6 +65,7 @@ class IdempotencyMiddleware:
 
     Attributes:
         header: The request header that carries the key.
+        credential_headers: A regular expression that finds the headers that identify a client, by their names.
         methods: The HTTP methods to handle.
         recorded_headers: The response headers to record. Cookies are never recorded.
         max_body_bytes: For a larger or streaming response, only the status and headers are recorded.
@@ -60,6 +73,7 @@ class IdempotencyMiddleware:
     """
 
     header: str = "Idempotency-Key"
+    credential_headers: re.Pattern[str] = re.compile("auth|credential|key|password|secret|token", re.IGNORECASE)
     methods: frozenset[str] = frozenset({"POST", "PUT", "PATCH", "DELETE"})
     recorded_headers: tuple[str, ...] = (
         "Content-Type",
@@ -74,12 +88,38 @@ class IdempotencyMiddleware:
     max_body_bytes: int = 64 * 1024
     wait: float = 5.0
 
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
-        self.get_response = get_response
+    def handle(self, request: HttpRequest) -> HttpResponse:
+        if not self._has_key(request):
+            return self.get_response(request)  # type: ignore[no-any-return]
+        with closing(self._steps(request)) as steps:
+            step = _advance(steps, None)
+            while isinstance(step, AbstractContextManager):
+                with step:
+                    response = self.get_response(request)
+                step = _advance(steps, response)
+            return step
 
-    def __call__(self, request: HttpRequest) -> HttpResponse:
-        if request.method not in self.methods or self.header not in request.headers:
-            return self.get_response(request)
+    async def ahandle(self, request: HttpRequest) -> HttpResponse:
+        """The steps run in the thread of the view's queries, so the view shares their transaction."""
+        if not self._has_key(request):
+            return await self.get_response(request)  # type: ignore[no-any-return]
+        steps = self._steps(request)
+        try:
+            step = await sync_to_async(_advance)(steps, None)
+            while isinstance(step, AbstractContextManager):
+                with step:
+                    response = await self.get_response(request)
+                step = await sync_to_async(_advance)(steps, response)
+            return step
+        except BaseException:
+            # Django cancels the view if its client disconnects. The rollback must not be cancelled too.
+            await asyncio.shield(sync_to_async(steps.close)())
+            raise
+
+    def _has_key(self, request: HttpRequest) -> bool:
+        return request.method in self.methods and self.header in request.headers
+
+    def _steps(self, request: HttpRequest) -> Steps:
         try:
             name = IdempotencyName(self.scope(request), unquoted(request.headers[self.header]))
             name.asking()
@@ -89,7 +129,7 @@ class IdempotencyMiddleware:
         with _running.alone(name, self.wait) as is_alone:
             if not is_alone:
                 return problem(409, "A request with this idempotency key is being processed", "Try again.", retry=True)
-            return self._answer(request, name, fingerprint)
+            return (yield from self._answer(request, name, fingerprint))
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> None:
         """Note that the view raised, for example Http404, so that its writes roll back as under ATOMIC_REQUESTS."""
@@ -98,22 +138,37 @@ class IdempotencyMiddleware:
     def scope(self, request: HttpRequest) -> str:
         """Return the owner of the request's key, in up to 200 characters. Responses are only replayed to their owner.
 
-        The default is the user, or else the client's session and `Authorization` header, or else its IP address.
+        The default is the user, or else the client's session and `credential_headers`, or else its CSRF cookie. A
+        client that has none of these gets the scope `"anonymous"`, in which no response is replayed. Never use the IP
+        address, because all clients behind a proxy share one.
         """
         user = getattr(request, "user", None)
         if user is not None and user.is_authenticated:
             return f"user {user.pk}"
-        session = getattr(request, "session", None)
-        shown = [getattr(session, "session_key", None) or "", request.headers.get("Authorization", "")]
-        if any(shown):
-            return f"client {hashlib.blake2b(json.dumps(shown).encode(), digest_size=16).hexdigest()}"
-        return f"address {request.META.get('REMOTE_ADDR', '')}"
+        if credentials := self._credentials(request):
+            digest = hashlib.blake2b(json.dumps(credentials, sort_keys=True).encode(), digest_size=16)
+            return f"client {digest.hexdigest()}"
+        return ANONYMOUS
 
-    def _answer(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> HttpResponse:
+    def _credentials(self, request: HttpRequest) -> dict[str, str]:
+        # The CSRF token differs each time a page is rendered, unlike the secret in its cookie.
+        ignored = (self.header.lower(), settings.CSRF_HEADER_NAME.removeprefix("HTTP_").replace("_", "-").lower())
+        found = {
+            name.lower(): value
+            for name, value in request.headers.items()
+            if value and self.credential_headers.search(name) and name.lower() not in ignored
+        }
+        if session_key := getattr(getattr(request, "session", None), "session_key", None):
+            found["session cookie"] = session_key
+        if not found and (csrf_secret := request.COOKIES.get(settings.CSRF_COOKIE_NAME)):
+            found["CSRF cookie"] = csrf_secret
+        return found
+
+    def _answer(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> Steps:
         try:
             if is_atomic(request):
-                return self._in_a_transaction(request, name, fingerprint)
-            return self._outside(request, name, fingerprint)
+                return (yield from self._in_a_transaction(request, name, fingerprint))
+            return (yield from self._outside(request, name, fingerprint))
         except IdempotencyKeyReused as error:
             return problem(422, "This idempotency key was used for another request", str(error))
         except (NotProposed, OutcomeUnknown) as error:
@@ -127,7 +182,7 @@ class IdempotencyMiddleware:
             title = _("Nothing was changed") if is_known else _("The outcome of your request is unknown")
             return problem(503, title, _("Retry with the same key."), retry=True)
 
-    def _in_a_transaction(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> HttpResponse:
+    def _in_a_transaction(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> Steps:
         """Run the view and record its response in one transaction."""
         response: HttpResponse | None = None
         # SessionMiddleware must not save the changes of a view that was rolled back.
@@ -137,14 +192,14 @@ class IdempotencyMiddleware:
             if not once.is_repeat:
                 # A hook of the view may raise NotProposed after the commit.
                 transaction.on_commit(lambda: setattr(request, "raftlog_is_committed", True), propose.limits().alias)
-                response = self.get_response(request)
+                response = yield nullcontext()
                 # Django rolls back a broken transaction, whatever the view's response says.
                 is_broken = connections[propose.limits().alias].needs_rollback
                 has_raised = getattr(request, "raftlog_view_has_raised", False)
                 if is_broken or has_raised or not is_final(response):
                     once.discard()
                 else:
-                    once.result = self._recorded(response)
+                    once.result = self._recorded(name, response)
         if not once.is_repeat:
             assert response is not None
             return response
@@ -156,19 +211,18 @@ class IdempotencyMiddleware:
                 setattr(session, key, value)
         return replayed(once.result)
 
-    def _outside(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> HttpResponse:
+    def _outside(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> Steps:
         """Run the view outside a transaction, and record its response afterwards."""
         with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
             once.discard()
         if once.is_repeat:
             return replayed(once.result)
-        with numbered_keys(name.scope, name.key):
-            response = self.get_response(request)
+        response = yield numbered_keys(name.scope, name.key)
         if is_final(response):
             try:
                 with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
                     if not once.is_repeat:
-                        once.result = self._recorded(response)
+                        once.result = self._recorded(name, response)
             except ProposalError as error:
                 logger.warning(
                     "the response to %s was not recorded: %s. A repeat will run the view again, "
@@ -179,8 +233,10 @@ class IdempotencyMiddleware:
                 )
         return response
 
-    def _recorded(self, response: HttpResponse) -> dict[str, Any]:
+    def _recorded(self, name: IdempotencyName, response: HttpResponse) -> dict[str, Any] | None:
         """Return the parts of a response that are stored."""
+        if name.scope == ANONYMOUS:
+            return None
         is_kept = not response.streaming and len(response.content) <= self.max_body_bytes
         return {
             "status": response.status_code,
@@ -189,13 +245,24 @@ class IdempotencyMiddleware:
         }
 
 
+def _advance(steps: Steps, response: HttpResponse | None) -> AbstractContextManager[None] | HttpResponse:
+    """Return what the generator yields or returns next."""
+    try:
+        return next(steps) if response is None else steps.send(response)
+    except StopIteration as end:
+        return end.value  # type: ignore[no-any-return]
+
+
 def is_final(response: HttpResponse) -> bool:
     """Return whether the response should be recorded for repeats."""
     return response.status_code < 500 and response.status_code not in RETRIABLE
 
 
-def replayed(recorded: dict[str, Any]) -> HttpResponse:
+def replayed(recorded: dict[str, Any] | None) -> HttpResponse:
     """Build the response to a repeated request."""
+    if recorded is None:
+        detail = "It was not run again. Its response is only replayed to a client with a session or credentials."
+        return problem(409, "A request with this idempotency key has already been processed", detail)
     body, headers = recorded["body"], recorded["headers"]
     response = HttpResponse(body or b"", status=recorded["status"], headers=headers)
     if "Content-Type" not in headers:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable
 from typing import Final
 
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.http import HttpRequest, HttpResponse
 from django.template import TemplateDoesNotExist, loader
@@ -22,8 +22,9 @@ from raftlog.client import waits
 from raftlog.client.effects import Effects
 from raftlog.client.handling import Retry, handling_of, is_unavailable
 from raftlog.client.request_name import name_of
-from raftlog.client.retry import writes_watched
+from raftlog.client.retry import awrites_watched, writes_watched
 from raftlog.log_fields import log_fields
+from raftlog.middleware.base import Middleware
 
 logger = logging.getLogger("raftlog.middleware")
 
@@ -38,33 +39,41 @@ PAGE: Final = """<!doctype html>
 """
 
 
-class ServiceUnavailableMiddleware:
+class ServiceUnavailableMiddleware(Middleware):
     """Answers 503 if a request cannot use the database, because of a failover, or a node or leader that is down.
 
     The response has `Retry-After`, so that a load balancer can send the request to another host, and uses your
     `503.html` template if there is one. Put the middleware first in `MIDDLEWARE`, so that it also covers the others.
 
     When `DEBUG` is on, each response gets a `Server-Timing` header with the time that its request spent waiting.
-
-    It is synchronous, because it uses the same database connections as the views.
     """
 
-    def __init__(self, get_response: Callable[[HttpRequest], HttpResponse]) -> None:
-        self.get_response = get_response
-
-    def __call__(self, request: HttpRequest) -> HttpResponse:
+    def handle(self, request: HttpRequest) -> HttpResponse:
         with Effects(can_restart=False) as effects, writes_watched(effects), waits.timed() as seconds:
             request.raftlog_effects = effects  # type: ignore[attr-defined]
             response = self.respond(request)
-        if effects.failure is not None and is_unavailable(effects.failure) and is_due_to_failure(request, response):
-            response = unavailable(request, effects.failure, effects)
-        if settings.DEBUG and seconds:
-            timings = [f"raftlog-{event};dur={1000 * total:.1f}" for event, total in seconds.items()]
-            response["Server-Timing"] = ", ".join(filter(None, [response.get("Server-Timing"), *timings]))
+        if failure := explaining_failure(request, response, effects):
+            response = unavailable(request, failure, effects)
+        add_server_timing(response, seconds)
+        return response
+
+    async def ahandle(self, request: HttpRequest) -> HttpResponse:
+        with Effects(can_restart=False) as effects, waits.timed() as seconds:
+            request.raftlog_effects = effects  # type: ignore[attr-defined]
+            async with awrites_watched(effects):
+                response = await self.arespond(request)
+        if failure := explaining_failure(request, response, effects):
+            response = await sync_to_async(unavailable)(request, failure, effects)  # it renders a template
+        add_server_timing(response, seconds)
         return response
 
     def respond(self, request: HttpRequest) -> HttpResponse:
-        return self.get_response(request)
+        response: HttpResponse = self.get_response(request)
+        return response
+
+    async def arespond(self, request: HttpRequest) -> HttpResponse:
+        response: HttpResponse = await self.get_response(request)
+        return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
         request.raftlog_has_raised = True  # type: ignore[attr-defined]
@@ -73,6 +82,18 @@ class ServiceUnavailableMiddleware:
         if effects.failure is not None and exception.__cause__ and exception.__cause__ is effects.failure.__cause__:
             error = effects.failure  # raftlog's account of an error of the driver
         return unavailable(request, error, effects) if is_unavailable(error) else None
+
+
+def add_server_timing(response: HttpResponse, seconds: dict[waits.WaitEvent, float]) -> None:
+    if settings.DEBUG and seconds:
+        timings = [f"raftlog-{event};dur={1000 * total:.1f}" for event, total in seconds.items()]
+        response["Server-Timing"] = ", ".join(filter(None, [response.get("Server-Timing"), *timings]))
+
+
+def explaining_failure(request: HttpRequest, response: HttpResponse, effects: Effects) -> BaseException | None:
+    """Return the error that this response results from, if it means that the database is unavailable."""
+    failure = effects.failure
+    return failure if failure is not None and is_unavailable(failure) and is_due_to_failure(request, response) else None
 
 
 def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:

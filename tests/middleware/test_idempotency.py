@@ -162,7 +162,7 @@ def project(tmp_path, django_db_blocker):
 
 
 def post(url="/create/", body=None, key="k", user=None, **options):
-    headers = {} if key is None else {"Idempotency-Key": key}
+    headers = {"X-Api-Key": "ann"} | ({} if key is None else {"Idempotency-Key": key})
     if user is not None:
         headers["X-User"] = str(user)
     if not isinstance(body, dict) or "file" not in body:
@@ -212,6 +212,28 @@ def test_each_user_has_keys_of_their_own():
     assert not is_replayed(post(headers={"Authorization": "Bearer x"}))
     assert is_replayed(post(headers={"Authorization": "Bearer x"}))
     assert not is_replayed(post(headers={"Authorization": "Bearer y"}))
+
+
+@pytest.mark.parametrize("header", ["Authorization", "X-Api-Key", "X-Shop-Token", "X-Auth-User", "Cookie"])
+def test_a_response_is_replayed_only_to_a_client_with_the_same_credentials(header):
+    def post_as(credential, **headers):
+        return post(headers={"X-Api-Key": "", header: credential, **headers})
+
+    assert post_as("csrftoken=ann").content == b'{"made": 1}'
+    assert post_as("csrftoken=bob").content == b'{"made": 2}'
+    assert post_as("").content == b'{"made": 3}'
+    changed = {"X-Forwarded-For": "192.0.2.2", "X-Request-Id": "2", "X-CSRFToken": "masked again"}
+    assert post_as("csrftoken=ann", **changed).content == b'{"made": 1}'
+
+
+@pytest.mark.parametrize("url", ["/create/", "/propose/"])
+def test_an_address_entitles_no_client_to_a_recorded_response(url):
+    headers = {"X-Api-Key": "", "X-Forwarded-For": "192.0.2.1", "X-Real-IP": "192.0.2.1"}
+    with Inline("default"):
+        first, again = post(url, headers=headers), post(url, headers=headers)
+    assert (first.status_code, again.status_code, len(RUNS)) == (200, 409, 1)
+    assert "already been processed" in again.json()["title"]
+    assert "Retry-After" not in again
 
 
 def test_a_key_may_be_quoted():
@@ -404,11 +426,11 @@ def test_a_refusal_after_the_commit_does_not_say_that_nothing_was_changed():
 
 def test_a_request_whose_key_is_in_use_waits_and_then_gets_409(monkeypatch):
     monkeypatch.setattr(IdempotencyMiddleware, "wait", 0.05)
-    name = IdempotencyName("address 127.0.0.1", "k")
+    name = IdempotencyName("user 1", "k")
     with module._running.alone(name, 0):
-        response = post()
+        response = post(user=1)
         assert (response.status_code, response["Retry-After"]) == (409, "1")
-        assert post(key="other").status_code == 200
+        assert post(key="other", user=1).status_code == 200
     monkeypatch.setattr(IdempotencyMiddleware, "wait", 10)
     entered = threading.Event()
 
@@ -420,7 +442,7 @@ def test_a_request_whose_key_is_in_use_waits_and_then_gets_409(monkeypatch):
     holder = threading.Thread(target=hold)
     holder.start()
     assert entered.wait(10)
-    assert post().status_code == 200
+    assert post(user=1).status_code == 200
     holder.join()
 
 
