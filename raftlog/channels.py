@@ -122,9 +122,12 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     Attributes:
         queue_limit: The number of messages to buffer for a slow browser. Beyond that, the connection is closed with
             code 4429 and the browser should reconnect with `since`.
+        channel_layer_alias: The consumer uses no channel layer. If your subclass does, set this to `"default"`.
     """
 
     queue_limit: ClassVar[int] = 1_000
+    # Changes come from the feed. With a layer, Channels would also wait on that, and end the consumer if it fails.
+    channel_layer_alias = ""
 
     def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
         """Return whether the connection with this ASGI `scope` may follow changes to `model`.

@@ -66,6 +66,18 @@ async def code_of(browser):
 create = sync_to_async(Article.objects.create)
 
 
+def test_the_consumer_does_not_depend_on_the_channel_layer_of_the_project(node, settings):
+    settings.CHANNEL_LAYERS = {"default": {"BACKEND": "a.layer.that.Fails"}}
+
+    async def main():
+        browser, _ = await subscribed()
+        await create(title="ale")
+        assert (await browser.receive_json_from(5))["type"] == "change"
+        await browser.disconnect()
+
+    async_to_sync(main)()
+
+
 def test_a_browser_gets_the_changes_of_its_models(node):
     async def main():
         browser, index = await subscribed()
