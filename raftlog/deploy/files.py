@@ -27,11 +27,11 @@ def render_files(plan: Mapping[str, Any], environment: Mapping[str, str]) -> dic
         "haproxy.cfg": "haproxy.cfg",
         f"{name}-alerts.yml": "alerts.yml",
     }
-    engine, context = Engine(builtins=[__name__]), {**plan, "written_by": WRITTEN_BY}
+    sources = {path.name: _LINE_OF_A_TAG.sub(r"\1", path.read_text()) for path in TEMPLATES.iterdir()}
+    engine = Engine(builtins=[__name__], loaders=[("django.template.loaders.locmem.Loader", sources)])
+    context = {**plan, "written_by": WRITTEN_BY}
     files = {
-        file_name: engine.from_string(_LINE_OF_A_TAG.sub(r"\1", (TEMPLATES / template).read_text())).render(
-            Context(context, autoescape=False, use_l10n=False)
-        )
+        file_name: engine.get_template(template).render(Context(context, autoescape=False, use_l10n=False))
         for file_name, template in templates.items()
     }
     # Both systemd and a shell can read this quoting.

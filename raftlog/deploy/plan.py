@@ -21,6 +21,7 @@ from django.urls import is_valid_path
 from raftlog import program
 from raftlog.admin import links
 from raftlog.conf import Settings, parse_address
+from raftlog.deploy.sandbox import sandbox
 from raftlog.node import probe_paths
 from raftlog.snapshots.published import why_storage_is_published
 from raftlog.state_machine.files import media
@@ -32,6 +33,16 @@ WEB_OFFSET: Final = 90
 REQUEST_TIMEOUT: Final = 60  # seconds, at least
 ASGI_STOP_TIMEOUT: Final = 10  # seconds. gunicorn would wait for WebSockets, which never finish
 DAY: Final = 86_400
+# Headers in which proxies describe the client or its original request, and which some servers and packages believe.
+# The proxies remove them, and HAProxy also all others that start with X-Forwarded or X-Original.
+FORWARDING_HEADERS: Final = (
+    *("Forwarded", "Forwarded-For", "Client-IP", "X-Client-IP", "X-Cluster-Client-IP", "True-Client-IP"),
+    *("CF-Connecting-IP", "CloudFront-Viewer-Address", "Fastly-Client-IP", "Fly-Client-IP", "X-AppEngine-User-IP"),
+    *("X-Forwarded", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Prefix", "X-Forwarded-Protocol"),
+    *("X-Forwarded-Scheme", "X-Forwarded-Server", "X-Forwarded-Ssl", "X-Forwarded-User", "Front-End-Https"),
+    *("X-Scheme", "X-Url-Scheme", "X-Host", "X-Original-URL", "X-Rewrite-URL", "X-Script-Name", "Daphne-Root-Path"),
+    *("Remote-User", "X-Remote-User", "Proxy", "Via"),
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +116,9 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "max_body_size": choices.max_body_size,
         "static": _served("STATIC", settings, is_wanted=True),
         "media": _served("MEDIA", settings, is_wanted=choices.serve_media),
+        "media_url": _path_of_site("MEDIA"),
+        "forwarding_headers": FORWARDING_HEADERS,
+        **sandbox(settings),
         "max_backup_age": round(1.5 * (settings.backup_interval or DAY)),
     }
 
@@ -171,20 +185,27 @@ def _served(kind: str, settings: Settings, *, is_wanted: bool | None) -> Served 
 
     By default, a path that the project routes is left to the project, because its view may check permissions.
     """
-    url, root = (str(getattr(django_settings, f"{kind}_{part}") or "") for part in ("URL", "ROOT"))
-    if not root or not url.startswith("/") or url.startswith("//") or url == "/":
+    if not (url := _path_of_site(kind)):
         return None
     if not (is_wanted if is_wanted is not None else not _is_routed(url)):
         return None
-    directory = Path(root).resolve()
+    directory = Path(getattr(django_settings, f"{kind}_ROOT")).resolve()
     database = connections[settings.database]
     sqlite_file = [database.settings_dict["NAME"]] if database.vendor == "sqlite" else []
-    for path in (settings.data_dir, Path.cwd(), *sqlite_file):
+    # As static files, uploads would be served without the headers that keep them from running as pages.
+    uploads = [django_settings.MEDIA_ROOT] if kind == "STATIC" and django_settings.MEDIA_ROOT else []
+    for path in (settings.data_dir, Path.cwd(), *sqlite_file, *uploads):
         if Path(path).resolve().is_relative_to(directory):
             raise ImproperlyConfigured(
                 f"{kind}_ROOT ({directory}) contains {path}, which nginx would publish. Use a directory of its own."
             )
     return Served(url, f"{directory}/")
+
+
+def _path_of_site(kind: str) -> str:
+    """Return STATIC_URL or MEDIA_URL, if it has a directory and is a path below the site's root, and otherwise ""."""
+    url, root = (str(getattr(django_settings, f"{kind}_{part}") or "") for part in ("URL", "ROOT"))
+    return url if root and url.startswith("/") and not url.startswith("//") and url != "/" else ""
 
 
 def _is_routed(url: str) -> bool:

@@ -37,6 +37,8 @@ error_log stderr;
 events {{}}
 http {{
     access_log off;
+    include /etc/nginx/mime.types;
+    default_type application/octet-stream;
     client_body_temp_path {directory}/nginx-body;
     proxy_temp_path {directory}/nginx-proxy;
     fastcgi_temp_path {directory}/nginx-fastcgi;

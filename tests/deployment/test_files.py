@@ -14,6 +14,7 @@ from django.http import HttpResponse
 from django.urls import path
 
 from raftlog import conf
+from raftlog.deploy import sandbox
 from raftlog.deploy.files import render_files
 from raftlog.deploy.plan import Choices, plan
 from tests import services
@@ -60,6 +61,8 @@ def written(request, render, tmp_path):
 def test_systemd_accepts_the_units(written):
     output = check("systemd-analyze", "verify", *written.glob("*.service"))
     assert "my-shop" not in output  # it only prints what it ignores
+    for unit in written.glob("*.service"):  # without the sandbox, the exposure is 9.0 of 10
+        check("systemd-analyze", "security", "--offline=true", "--threshold=50", unit)
 
 
 @pytest.mark.long("deployment")
@@ -155,6 +158,26 @@ def test_the_balancer_probes_each_node_and_asks_the_web_server_for_an_allowed_ho
 def test_nginx_serves_uploads_unless_the_project_or_another_site_does(render, settings, url, choice, is_served):
     settings.MEDIA_URL = url
     assert (str(settings.MEDIA_ROOT) in render(serve_media=choice)["my-shop-nginx.conf"]) is is_served
+
+
+def test_uploads_inside_the_static_files_are_refused(render, settings):
+    settings.MEDIA_ROOT = settings.STATIC_ROOT / "uploads"
+    with pytest.raises(ImproperlyConfigured, match=r"STATIC_ROOT .* contains .*uploads"):
+        render()
+
+
+def test_the_sandbox_leaves_the_site_its_directories(settings, monkeypatch):
+    monkeypatch.setattr(Path, "cwd", lambda: Path("/srv/shop"))
+    monkeypatch.setattr(sys, "executable", "/srv/shop/venv/bin/python")
+    monkeypatch.setitem(settings.DATABASES["default"], "NAME", "/var/lib/shop/db.sqlite3")
+    node = conf.load_settings({"DATA_DIR": "/var/lib/shop/raft"})
+    settings.MEDIA_ROOT, settings.STATIC_ROOT = "/usr/local/shop/media", None
+    assert sandbox.sandbox(node) == {"has_private_tmp": True, "writable_paths": ["/usr/local/shop/media"]}
+    with_long_path = conf.load_settings({"DATA_DIR": "/srv/" + "long" * 30})  # its socket is in /tmp
+    assert not sandbox.sandbox(with_long_path)["has_private_tmp"]
+    with_long_path.socket_path.parent.rmdir()
+    settings.CACHES = {"default": {"BACKEND": "a.FileBasedCache", "LOCATION": "/var/tmp/django_cache"}}
+    assert not sandbox.sandbox(node)["has_private_tmp"]
 
 
 def test_a_project_without_wsgi_gets_the_asgi_worker(render, settings):
