@@ -19,10 +19,11 @@ from django.core.handlers.asgi import get_script_prefix
 from django.core.signals import request_finished, request_started
 from django.urls import get_urlconf
 
+from raftlog.client import open_requests
 from raftlog.client.request_name import NO_PATTERN, request_name
 from raftlog.conf import load_settings
 from raftlog.runtime import clock
-from raftlog.storage.markers import REQUESTS
+from raftlog.storage.markers import DRAINED, END_STREAMS, REQUESTS, is_marked
 
 _this_thread = threading.local()
 _newest_at = -math.inf  # when the newest request of this process began, in monotonic seconds
@@ -31,7 +32,7 @@ _newest_at = -math.inf  # when the newest request of this process began, in mono
 class _Request:
     """Holds the shared lock if it can be had at once, because a request must never wait or fail for it."""
 
-    __slots__ = ("_descriptor", "_method", "_name", "_path_info", "_urlconf")
+    __slots__ = ("__weakref__", "_descriptor", "_method", "_name", "_path_info", "_urlconf")
 
     def __init__(self, method: str, path_info: str) -> None:
         self._method, self._path_info = method, path_info
@@ -41,6 +42,7 @@ class _Request:
         try:
             self._descriptor = os.open(_path(), os.O_RDONLY)
             fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            open_requests.of_this_process.add(self, _path().parent)
         except (OSError, ImproperlyConfigured):
             pass
 
@@ -58,6 +60,7 @@ class _Request:
         """Closing the file is not enough if the view has forked, because the child shares the lock."""
         if self._descriptor >= 0:
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+            open_requests.of_this_process.discard(self)
 
     def __del__(self, close: Any = os.close) -> None:
         if self._descriptor >= 0:
@@ -116,3 +119,12 @@ def has_requests(data_dir: Path) -> bool:
     except BlockingIOError:
         return True
     return False
+
+
+def must_end_streams() -> bool:
+    """Return whether `raft drain` is waiting for this host's streams of server-sent events to end."""
+    try:
+        data_dir = _path().parent
+    except ImproperlyConfigured:
+        return False
+    return is_marked(data_dir, END_STREAMS) and is_marked(data_dir, DRAINED)

@@ -25,6 +25,7 @@ from raftlog.client.request_name import name_of
 from raftlog.client.retry import awrites_watched, writes_watched
 from raftlog.log_fields import log_fields
 from raftlog.middleware.base import Middleware
+from raftlog.middleware.event_streams import end_when_drained
 
 logger = logging.getLogger("raftlog.middleware")
 
@@ -46,6 +47,8 @@ class ServiceUnavailableMiddleware(Middleware):
     `503.html` template if there is one. Put the middleware first in `MIDDLEWARE`, so that it also covers the others.
 
     When `DEBUG` is on, each response gets a `Server-Timing` header with the time that its request spent waiting.
+
+    It also ends streams of server-sent events when `raft drain` has waited long enough for them.
     """
 
     def handle(self, request: HttpRequest) -> HttpResponse:
@@ -55,6 +58,7 @@ class ServiceUnavailableMiddleware(Middleware):
         if failure := explaining_failure(request, response, effects):
             response = unavailable(request, failure, effects)
         add_server_timing(response, seconds)
+        end_when_drained(response)
         return response
 
     async def ahandle(self, request: HttpRequest) -> HttpResponse:
@@ -65,6 +69,7 @@ class ServiceUnavailableMiddleware(Middleware):
         if failure := explaining_failure(request, response, effects):
             response = await sync_to_async(unavailable)(request, failure, effects)  # it renders a template
         add_server_timing(response, seconds)
+        end_when_drained(response)
         return response
 
     def respond(self, request: HttpRequest) -> HttpResponse:

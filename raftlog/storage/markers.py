@@ -20,6 +20,10 @@ SEVERAL_VOTERS: Final = "several_voters"
 DRAINED: Final = "drained"
 # Each HTTP request on this host holds a shared lock on this file (client/in_flight.py).
 REQUESTS: Final = "requests"
+# `raft drain` creates these two while it waits. The first tells the web servers to end streams of server-sent events,
+# and they list their requests in the second (client/open_requests.py).
+END_STREAMS: Final = "end_streams"
+OPEN_REQUESTS: Final = "open_requests"
 
 
 def is_marked(directory: Path, marker: str) -> bool:

@@ -5,6 +5,9 @@ another voter. The command returns once the requests in progress have finished, 
 the node. The node still votes and stores the log. The host stays drained across restarts. On PostgreSQL, the
 command also waits until another host is the primary.
 
+Streams of server-sent events never finish, so raftlog's middleware ends them after --stream-grace seconds. Browsers
+then reconnect to another host.
+
 Draining is refused if the other hosts could not continue without this one. With --undo, the command returns once the
 host is ready and the balancer has had time to notice, so that you can go on to the next host.
 
@@ -28,6 +31,7 @@ from typing import Any, Final
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.client.in_flight import has_requests
+from raftlog.client.open_requests import OpenRequest, collect_open_requests
 from raftlog.cluster.ask import ask, fetch_status
 from raftlog.cluster.members import poll
 from raftlog.cluster.status import collect
@@ -37,16 +41,23 @@ from raftlog.management.output import Output
 from raftlog.runtime import clock
 from raftlog.storage.data_directory import METADATA
 from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.markers import DRAINED, is_marked, unmark
+from raftlog.storage.markers import DRAINED, END_STREAMS, is_marked, mark, unmark
 
 RESTART_TIMEOUT: Final = 15.0  # seconds to wait for other hosts that are not up, because one may just be restarting
 ANSWER_TIMEOUT: Final = 5.0  # seconds for one answer of a node
+MAX_NAMED: Final = 5  # kinds of requests in a message
 
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--undo", action="store_true", help="bring the host back into service")
     parser.add_argument(
         "--grace", type=float, default=3.0, help="seconds that the balancer needs to notice a change (default: 3)"
+    )
+    parser.add_argument(
+        "--stream-grace",
+        type=float,
+        default=10.0,
+        help="further seconds until streams of server-sent events are ended (default: 10, at most half of --timeout)",
     )
     parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for each step (default: 60)")
     parser.add_argument("--force", action="store_true", help="drain even if the other hosts need this one")
@@ -57,6 +68,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if not (settings.data_dir / METADATA).exists():
         raise CommandError(f"No node has run in {settings.data_dir}. Run this command with the node's settings.")
     wait_until = partial(_wait_until, options["timeout"])
+    (settings.data_dir / END_STREAMS).unlink(missing_ok=True)  # of a command that was killed
     if options["undo"]:
         unmark(RealFileSystem(), str(settings.data_dir), DRAINED)
         output.line(f"waiting until {settings.node_id} is ready; if it takes long, `manage.py raft status` says why")
@@ -71,7 +83,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         wait_until(partial(_why_still_leading, settings, may_lead=options["force"]))
         output.line(f"{settings.node_id} fails its readiness probe; waiting for the balancer and for requests")
         clock.sleep(options["grace"])
-        wait_until(partial(_why_not_idle, settings))
+        _wait_for_requests(settings, options["timeout"], min(options["stream_grace"], options["timeout"] / 2), output)
         output.line(f"{settings.node_id} is drained. To bring it back: manage.py raft drain --undo", style="green")
     output.result({"node_id": settings.node_id, "drained": not options["undo"]})
 
@@ -117,13 +129,52 @@ def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
     return ""
 
 
-def _why_not_idle(settings: Settings) -> str:
-    if has_requests(settings.data_dir):
-        return (
-            "requests are still running or arriving. The host stays drained. Check that the load balancer probes "
-            "/raft/readyz on the node's port, or raise --timeout."
+def _wait_for_requests(settings: Settings, timeout: float, stream_grace: float, output: Output) -> None:
+    data_dir, began_at = settings.data_dir, clock.monotonic()
+
+    def is_idle_within(seconds: float) -> bool:
+        return not poll(lambda: "busy" if has_requests(data_dir) else "", seconds)
+
+    if is_idle_within(stream_grace):
+        return
+    if requests := collect_open_requests(data_dir):
+        output.line(f"waiting for {_described(requests)}; streams of server-sent events are ended now")
+    mark(data_dir, END_STREAMS)
+    try:
+        if is_idle_within(timeout - stream_grace):
+            return
+        waited = clock.monotonic() - began_at
+        requests = collect_open_requests(data_dir)
+    finally:
+        (data_dir / END_STREAMS).unlink(missing_ok=True)
+    if has_requests(data_dir):
+        raise CommandError(f"After {timeout:g} s, {_why_not_idle(requests, waited)}", returncode=2)
+
+
+def _why_not_idle(requests: list[OpenRequest], waited: float) -> str:
+    """The balancer is suspected only if a request has begun after it should have noticed, `waited` seconds ago."""
+    named = f": {_described(requests)}" if requests else ""
+    advice = []
+    if any(each.seconds >= waited for each in requests):
+        advice.append(
+            "Raise --timeout, or stop the web server to end them. A stream of server-sent events is ended for you if "
+            "raftlog's middleware is installed, but a synchronous one only after its next event."
         )
-    return ""
+    if not requests or any(each.seconds < waited for each in requests):
+        advice.append("If new ones are arriving, check that the load balancer probes /raft/readyz on the node's port.")
+    return f"requests are still running{named}. The host stays drained. {' '.join(advice)}"
+
+
+def _described(requests: list[OpenRequest]) -> str:
+    """Name the oldest request of each kind, and count the others."""
+    kinds: dict[str, list[OpenRequest]] = {}
+    for request in requests:
+        kinds.setdefault(request.name, []).append(request)
+    texts = []
+    for oldest, *others in list(kinds.values())[:MAX_NAMED]:
+        more = f" and {len(others)} more like it" if others else ""
+        texts.append(f"{oldest.name} in {oldest.program} (open for {oldest.seconds:.0f} s){more}")
+    return ", ".join(texts) + (f", and {len(kinds) - MAX_NAMED} other kinds" if len(kinds) > MAX_NAMED else "")
 
 
 def _why_not_ready(settings: Settings) -> str:
