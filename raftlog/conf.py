@@ -25,6 +25,7 @@ from urllib.parse import urlsplit
 
 from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.encoding import force_bytes
 
 from raftlog import environment
 from raftlog.locations import default_data_dir, is_installed
@@ -36,6 +37,7 @@ MIB = 1 << 20
 # Unix socket paths are limited to 107 bytes on Linux, and fewer elsewhere.
 MAX_SOCKET_PATH_BYTES = 100
 MIN_SECRET_BYTES = 16
+_GENERATE_SECRET = "python -c 'import secrets; print(secrets.token_urlsafe(40))'"
 # Seconds. It is longer than on SQLite, because a new leader also moves all transactions to its own server.
 POSTGRESQL_ELECTION_TIMEOUT = 1.5
 _POSTGRESQL_ENGINES = ("raftlog.backends.postgresql", "raftlog.backends.postgis")
@@ -118,6 +120,10 @@ class Settings:
     max_command_bytes: int = _option(MIB, KIB, 64 * MIB, "bytes")
     # Largest encoded transaction that this host proposes. It guards the disks; memory does not depend on it.
     max_transaction_bytes: int = _option(8192 * MIB, 64 * KIB, 1 << 50, "bytes")
+    # Requests and WebSockets of the site that `raft run` serves at once.
+    max_site_connections: int = _option(256, 1, 100_000, "connections")
+    # Total size of the request bodies that `raft run` holds in temporary files.
+    max_upload_bytes: int = _option(512 * MIB, MIB, 1 << 50, "bytes")
     # Size of a log file, preallocated.
     segment_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
     # How fast the scrubber verifies the data directory; 0 disables it.
@@ -298,7 +304,7 @@ class _Reader:
             "bind": bind,
             "members": members or {node_id: address},
             "data_dir": self._data_dir(str(values["database"])),
-            "secret_keys": self._secret_keys(str(values["cluster"])),
+            "secret_keys": self._secret_keys(str(values["cluster"]), has_peers=bool(members.keys() - {node_id})),
             "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
             "snapshot_hooks": self._snapshot_hooks(),
         }
@@ -433,9 +439,11 @@ class _Reader:
             self.problem("E004", "DATA_DIR", message, "Set RAFTLOG_DATA_DIR or RAFTLOG['DATA_DIR'] to another path.")
         return default
 
-    def _secret_keys(self, cluster: str) -> list[bytes]:
+    def _secret_keys(self, cluster: str, *, has_peers: bool) -> list[bytes]:
         keys = self._typed("SECRET_KEYS", (list, tuple), None, "a list of keys")
         if keys is None:
+            if has_peers:
+                self.problems += short_django_secrets()
             return derived_secret_keys(cluster)
         if not keys:
             self.problem(
@@ -445,8 +453,7 @@ class _Reader:
         for number, size in enumerate(map(len, encoded)):
             if size < MIN_SECRET_BYTES:
                 message = f"RAFTLOG['SECRET_KEYS'][{number}] has {size} bytes; the minimum is {MIN_SECRET_BYTES}."
-                hint = "Generate a key with python -c 'import secrets; print(secrets.token_urlsafe(32))'."
-                self.problem("E008", "SECRET_KEYS", message, hint)
+                self.problem("E008", "SECRET_KEYS", message, f"Generate a key with {_GENERATE_SECRET}.")
         return encoded
 
     def _encoded(self, name: str, keys: Sequence[Any]) -> list[bytes]:
@@ -464,6 +471,23 @@ class _Reader:
                 message = f"RAFTLOG['SNAPSHOT_HOOKS'] must map names to dotted paths, but has {name!r}: {_shown(path)}."
                 self.problem("E003", "SNAPSHOT_HOOKS", message, "Use the form {'media': 'shop.files.Uploads'}.")
         return dict(hooks)
+
+
+def short_django_secrets() -> list[Problem]:
+    """Return a problem for SECRET_KEY and for each of its fallbacks, if it is too short to derive a key from."""
+    secrets = {"SECRET_KEY": django_settings.SECRET_KEY}
+    secrets |= {f"SECRET_KEY_FALLBACKS[{n}]": key for n, key in enumerate(django_settings.SECRET_KEY_FALLBACKS)}
+    return [
+        Problem(
+            "E008",
+            "SECRET_KEYS",
+            f"{name} has fewer than {MIN_SECRET_BYTES} bytes. Anyone who guesses it can read and write the whole "
+            "database through the node's port.",
+            f"Replace it, or set RAFTLOG['SECRET_KEYS']. Generate a key with {_GENERATE_SECRET}.",
+        )
+        for name, secret in secrets.items()
+        if len(force_bytes(secret)) < MIN_SECRET_BYTES
+    ]
 
 
 def derived_secret_keys(cluster: str) -> list[bytes]:

@@ -1,6 +1,6 @@
 """Settings of the test suite."""
 
-SECRET_KEY = "tests only"
+SECRET_KEY = "a key for tests only"
 INSTALLED_APPS = [
     "django.contrib.contenttypes",
     "django.contrib.auth",

@@ -11,6 +11,18 @@ from raftlog import conf
 MEMBERS = {"a": "ws://10.0.0.1:8000", "b": "ws://10.0.0.2:8000", "c": "ws://[::1]:8000"}
 
 
+@pytest.mark.parametrize("secrets", [{"SECRET_KEY": "guessable"}, {"SECRET_KEY_FALLBACKS": [b"guessable"]}])
+def test_a_short_secret_key_is_refused_in_a_cluster_of_several_hosts(secrets):
+    joining = {"NODE_ID": "d", "ADDRESS": "ws://10.0.0.4:8000", "MEMBERS": {"a": MEMBERS["a"]}}
+    with override_settings(**secrets):
+        for raw in ({"NODE_ID": "a", "MEMBERS": MEMBERS}, joining):
+            (problem,) = conf.find_problems(raw)
+            assert (problem.code, problem.message.startswith(*secrets)) == ("E008", True)
+            assert "guessable" not in str(problem)
+            assert conf.find_problems(raw | {"SECRET_KEYS": ["a key of raftlog's own"]}) == []
+        assert conf.find_problems({}) == []
+
+
 def test_without_settings_one_node_is_a_cluster_by_itself(tmp_path):
     with override_settings(BASE_DIR=tmp_path):
         settings = conf.load_settings()

@@ -32,10 +32,12 @@ from raftlog.storage.access import share_socket
 from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles, is_current, read_expiry
 from raftlog.transport.consumers import raft_application
+from raftlog.transport.descriptors import raise_descriptor_limit
 from raftlog.transport.leader_requests import LeaderRequests
 from raftlog.transport.local import LocalServer
 from raftlog.transport.project_loop import ProjectLoop
 from raftlog.transport.service import Inbound
+from raftlog.transport.site_limits import SiteLimits
 
 logger = logging.getLogger("raftlog.node")
 
@@ -61,6 +63,7 @@ def run_node(
     from raftlog.client.follow import follow_changes
 
     use_few_heaps()
+    raise_descriptor_limit()
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
     from raftlog.transport.daphne import DaphneServer
 
@@ -75,7 +78,7 @@ def run_node(
     local = LocalServer(inbound, str(settings.socket_path))
     project = ProjectLoop(asgi_application)
     probes = Probes(
-        project,
+        SiteLimits(project, settings.max_site_connections, node.refusals),
         token=settings.metrics_token,
         status=node.status,
         obstacles=answers.obstacles,
@@ -87,6 +90,8 @@ def run_node(
         host,
         port,
         tls=_load_tls(node),
+        refusals=node.refusals,
+        max_upload_bytes=settings.max_upload_bytes,
         on_listening=lambda addresses: _start_serving(settings, local, on_ready),
         background=lambda: project.run(live.run()),  # an in-memory channel layer only works within one loop
     )

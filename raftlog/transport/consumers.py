@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, ClassVar, Final
@@ -38,19 +39,24 @@ from raftlog.transport.close_codes import (
 from raftlog.transport.frames import MAX_MESSAGE_BYTES, check_ends
 from raftlog.transport.framing import NO_TEXT
 from raftlog.transport.handshake import CLIENT, CLIENT_PATH, PEER, PEER_PATH, Session
+from raftlog.transport.refusals import FLOOD_REMEDY
 from raftlog.transport.service import ClientService, Inbound, Outbox, Refusal
 
 logger = logging.getLogger("raftlog.transport")
 
 MAX_REPLIES: Final = 8192  # queued replies per peer
-# Connections in their handshake, each of which may buffer 1 MiB. One more drops the oldest. A member's handshake takes
+# Connections in their handshake. One more drops the oldest of the address that has the most. A member's handshake takes
 # milliseconds, so idle connections cannot lock it out.
 MAX_UNAUTHENTICATED: Final = 64
 MAX_BACKLOG_BYTES: Final = 3 * MAX_MESSAGE_BYTES  # per connection, including the message that is arriving
 FRAME_OVERHEAD: Final = 1024  # bytes of backlog added per frame, for its decoded objects
 LINGER: Final = 1.0  # seconds for the other side to read why its connection was closed
-# An optional ASGI extension: a function that drops the connection without waiting for the other side.
-DROP_EXTENSION: Final = "raftlog.drop"
+# ASGI extensions of daphne.py. The consumers also work without them.
+DROP_EXTENSION: Final = "raftlog.drop"  # PublicConnection.drop
+EXEMPT_EXTENSION: Final = "raftlog.exempt"  # PublicConnection.exempt
+IN_USE_EXTENSION: Final = "raftlog.in_use"  # PublicConnection.in_use
+IS_OPEN_EXTENSION: Final = "raftlog.is_open"  # PublicConnection.is_open
+BODY_BYTES_EXTENSION: Final = "raftlog.body_bytes"  # the size of a request's body
 
 Receive = Callable[[], Awaitable[Any]]
 Send = Callable[[Any], Awaitable[None]]
@@ -99,11 +105,16 @@ class RaftConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         """
         self.scope, self.base_send = scope, send
         self.name = "{}:{} on {}".format(*(scope.get("client") or "??"), scope["path"])
-        self.drop = scope.get("extensions", {}).get(DROP_EXTENSION, lambda: None)
+        self.host = (scope.get("client") or "?")[0]
+        extensions = scope.get("extensions", {})
+        self.drop = extensions.get(DROP_EXTENSION, lambda: None)
+        self._exempt = extensions.get(EXEMPT_EXTENSION, lambda: None)
         try:
             await self.websocket_connect(await receive())
-            while (event := await receive())["type"] == "websocket.receive":
-                await self.websocket_receive(event)
+            is_pending = self in self.inbound.unauthenticated  # so MAX_UNAUTHENTICATED applies to it
+            with extensions.get(IN_USE_EXTENSION, nullcontext)() if is_pending else nullcontext():
+                while (event := await receive())["type"] == "websocket.receive":
+                    await self.websocket_receive(event)
         finally:
             await self.disconnect(None)
 
@@ -115,10 +126,11 @@ class RaftConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             return
         pending[self] = None
         if len(pending) > MAX_UNAUTHENTICATED:
-            oldest = next(iter(pending))
+            ((host, _),) = Counter(each.host for each in pending).most_common(1)
+            oldest = next(each for each in pending if each.host == host)
             del pending[oldest]
             reason = f"{MAX_UNAUTHENTICATED} newer connections are in their handshake, the newest from {self.name}"
-            refusals.record(OVERLOADED, reason, oldest.name, remedy="If this recurs, put the port behind a firewall")
+            refusals.record(OVERLOADED, reason, oldest.name, remedy=FLOOD_REMEDY)
             oldest.drop()
         self._timeout = self._start(self._time_out())
         await self.accept()
@@ -166,6 +178,7 @@ class RaftConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 await self.send(bytes_data=answer)
         if session is not None and not self._is_closing:
             self._timeout.cancel()
+            self._exempt()
             inbound.unauthenticated.pop(self, None)
             self.session = session
             self.outbox = self.on_open(partial(self._call_soon, self._has_replies.set))

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import resource
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from daphne.server import Server
+from daphne.server import Server  # isort: skip  (first, because it installs the reactor)
+from daphne.http_protocol import HTTPFactory
 from OpenSSL import SSL
 from twisted.internet import defer, error, interfaces, reactor, ssl
 from twisted.protocols.tls import TLSMemoryBIOFactory
@@ -23,20 +22,35 @@ from zope.interface import implementer
 from raftlog.exceptions import AddressInUse, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles
-from raftlog.transport.consumers import DROP_EXTENSION, ASGIApplication
+from raftlog.transport.consumers import (
+    BODY_BYTES_EXTENSION,
+    DROP_EXTENSION,
+    EXEMPT_EXTENSION,
+    IN_USE_EXTENSION,
+    IS_OPEN_EXTENSION,
+    ASGIApplication,
+    Receive,
+    Send,
+)
+from raftlog.transport.listener import Listener
+from raftlog.transport.public_connections import PublicConnection, PublicConnections
+from raftlog.transport.public_input import SpooledRequest, WebSocketInput
+from raftlog.transport.refusals import Refusals
 
 logger = logging.getLogger("raftlog.transport")
 
 # Larger than MAX_FRAME_BYTES, so that a slightly oversized frame reaches the consumer, which reports raftlog's limit.
 MAX_WEBSOCKET_BYTES: Final = 1024 * 1024
 CLOSE_TIMEOUT: Final = 10  # seconds for a slow reader to learn why its connection was closed
-RESERVED_DESCRIPTORS: Final = 128  # for the log, the database and local clients
+WRITE_TIMEOUT: Final = 60  # seconds for which a client may read nothing of its response
+BACKLOG: Final = 1024  # connections that wait in the kernel to be accepted
+_INPUT: Final = "raftlog.input"  # the key under which create_application() passes the connection's input to _serve()
 
 the_reactor: Any = reactor  # Twisted's annotations do not describe the installed reactor
 
 
 class DaphneServer(Server):  # type: ignore[misc]
-    """Daphne's server, extended with client certificates, backpressure and close reasons.
+    """Daphne's server, extended with client certificates, backpressure, close reasons and limits for the public.
 
     Call run() once, in the main thread. It raises AddressInUse, TransportError or OSError if it cannot listen.
 
@@ -44,6 +58,8 @@ class DaphneServer(Server):  # type: ignore[misc]
         application: The ASGI application to serve.
         host, port: Where to listen. Port 0 picks a free port.
         tls: Serve wss and https instead of ws and http.
+        refusals: Where to record the connections that exceed a limit.
+        max_upload_bytes: The limit for the bodies of all requests together.
         on_listening: Called in the main thread with [(host, port)] once connections are accepted.
         background: A coroutine function to run on the event loop from then on. It must not raise.
     """
@@ -55,11 +71,13 @@ class DaphneServer(Server):  # type: ignore[misc]
         port: int,
         *,
         tls: TlsFiles | None = None,
+        refusals: Refusals | None = None,
+        max_upload_bytes: int = 1024 * 1024,
         on_listening: Callable[[list[tuple[str, int]]], None] = lambda addresses: None,
         background: Callable[[], Coroutine[Any, Any, None]] | None = None,
     ) -> None:
         super().__init__(
-            application,
+            partial(_serve, application),
             endpoints=["this class listens by itself"],
             signal_handlers=False,
             websocket_timeout=-1,  # by default, Daphne closes even a busy WebSocket after a day
@@ -69,6 +87,8 @@ class DaphneServer(Server):  # type: ignore[misc]
         self.endpoints: list[str] = []
         self._address = host, port
         self._tls = tls
+        self._refusals = refusals or Refusals()
+        self._max_upload_bytes = max_upload_bytes
         self._on_listening = on_listening
         self._background = background
         self._task: asyncio.Task[None] | None = None  # keeps `background` from being garbage collected
@@ -94,16 +114,19 @@ class DaphneServer(Server):  # type: ignore[misc]
             maxMessagePayloadSize=MAX_WEBSOCKET_BYTES,
             maxFramePayloadSize=MAX_WEBSOCKET_BYTES,
         )
-        factory = self.http_factory
+        factory: Any = _HttpFactory(self)
         if self._tls is not None:
             factory = TLSMemoryBIOFactory(_tls_options(self._tls), False, factory)
+        factory = PublicConnections(factory, self._refusals, self._max_upload_bytes)
         host, port = self._address
         try:
-            listening = the_reactor.listenTCP(port, _reserve_descriptors(factory), interface=host).getHost()
+            listener = the_reactor.listenTCP(port, factory, BACKLOG, interface=host)
         except error.CannotListenError as failure:
             raise AddressInUse(
                 f"cannot listen on {host}:{port}: {failure.socketError}. Stop the program that uses it, or set BIND"
             ) from failure
+        Listener(listener, factory)
+        listening = listener.getHost()
         the_reactor.callWhenRunning(self._started, listening.host, listening.port)
 
     def _started(self, host: str, port: int) -> None:
@@ -120,9 +143,30 @@ class DaphneServer(Server):  # type: ignore[misc]
     # Daphne calls these for each connection
 
     def create_application(self, protocol: Any, scope: dict[str, Any]) -> Any:
-        if scope["type"] == "websocket":
-            scope["extensions"] = {DROP_EXTENSION: partial(protocol.dropConnection, abort=True)}
-        return super().create_application(protocol, scope)
+        source = scope[_INPUT] = WebSocketInput(protocol) if scope["type"] == "websocket" else protocol
+        scope["extensions"] = {
+            DROP_EXTENSION: source.connection.drop,
+            EXEMPT_EXTENSION: source.connection.exempt,
+            IN_USE_EXTENSION: source.connection.in_use,
+            IS_OPEN_EXTENSION: source.connection.is_open,
+            BODY_BYTES_EXTENSION: protocol.body_bytes if scope["type"] == "http" else 0,
+        }
+        queue = super().create_application(protocol, scope)
+        self.connections[protocol]["application_instance"].add_done_callback(lambda _: self._forget_if_over(protocol))
+        return queue
+
+    def protocol_disconnected(self, protocol: Any) -> None:
+        if protocol in self.connections:
+            super().protocol_disconnected(protocol)
+            self._forget_if_over(protocol)
+
+    def _forget_if_over(self, protocol: Any) -> None:
+        """Daphne does this only once a second, in which a flood can make thousands of requests."""
+        details = self.connections.get(protocol, {})
+        task = details.get("application_instance")
+        has_succeeded = task is None or (task.done() and not task.cancelled() and task.exception() is None)
+        if "disconnected" in details and has_succeeded:
+            del self.connections[protocol]
 
     async def handle_reply(self, protocol: Any, message: dict[str, Any]) -> None:
         kind = message["type"]
@@ -131,6 +175,8 @@ class DaphneServer(Server):  # type: ignore[misc]
             return
         if kind == "websocket.send" and protocol.state in (protocol.STATE_CLOSING, protocol.STATE_CLOSED):
             return  # Daphne would raise, although the application has not been told of the disconnect yet
+        if kind == "http.response.body" and not protocol.connection.can_write.is_set():
+            await _wait_for_reader(protocol.connection)
         await super().handle_reply(protocol, message)
         if kind == "websocket.accept" and protocol.state == protocol.STATE_OPEN:
             protocol.raftlog_gate = Gate()
@@ -155,21 +201,29 @@ class DaphneServer(Server):  # type: ignore[misc]
         return ended
 
 
-def _reserve_descriptors(factory: Any) -> Any:
-    """Make `factory` refuse connections that would use one of the last RESERVED_DESCRIPTORS file descriptors.
+class _HttpFactory(HTTPFactory):  # type: ignore[misc]
+    def buildProtocol(self, addr: Any) -> Any:
+        protocol = super().buildProtocol(addr)
+        protocol.requestFactory = SpooledRequest
+        return protocol
 
-    Otherwise, anyone who can reach the port could keep the log from opening a file, which stops the node.
-    """
-    build = factory.buildProtocol
+    def acceptableProtocols(self) -> list[bytes]:
+        """The limits assume that a connection has one request at a time, so HTTP/2 is not offered."""
+        return [b"http/1.1"]
 
-    def build_protocol(address: Any) -> Any:
-        lowest_free = os.open(os.devnull, os.O_RDONLY)
-        os.close(lowest_free)
-        has_room = lowest_free < resource.getrlimit(resource.RLIMIT_NOFILE)[0] - RESERVED_DESCRIPTORS
-        return build(address) if has_room else None  # None: Twisted closes the connection
 
-    factory.buildProtocol = build_protocol
-    return factory
+async def _serve(application: ASGIApplication, scope: dict[str, Any], receive: Receive, send: Send) -> None:
+    source: SpooledRequest | WebSocketInput = scope.pop(_INPUT)
+    await application(scope, partial(source.receive, receive), send)
+
+
+async def _wait_for_reader(connection: PublicConnection) -> None:
+    """Without this, Twisted would keep all of a response in memory that its client does not read."""
+    try:
+        async with asyncio.timeout(WRITE_TIMEOUT):
+            await connection.can_write.wait()
+    except TimeoutError:
+        connection.drop()
 
 
 def _tls_options(files: TlsFiles) -> Any:

@@ -34,26 +34,39 @@ class ProjectLoop:
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
         server_loop = asyncio.get_running_loop()
-        # With a queue on the project's side, cancelling receive() cannot lose an event that is between the loops.
-        events: asyncio.Queue[Any] = asyncio.Queue()
+        has_ended = False  # from then on, the server's loop may have stopped
+        # An event is fetched only when the application asks, so a client's input waits where it is limited. The fetch
+        # outlives a cancelled receive(), which therefore cannot lose an event that is between the loops.
+        fetch: asyncio.Future[Any] | None = None
+        one_receiver = asyncio.Lock()
 
-        async def forward_events() -> None:
-            while True:
-                self._loop.call_soon_threadsafe(events.put_nowait, await receive())
+        async def next_event() -> Any:
+            return await receive()
+
+        async def receive_on_server_loop() -> Any:
+            nonlocal fetch
+            async with one_receiver:
+                fetch = fetch or _run_on(server_loop, next_event())
+                event = await asyncio.shield(fetch)
+                fetch = None
+                return event
 
         async def send_on_server_loop(event: Any) -> None:
-            if not forwarding.done():  # otherwise the server's loop may have stopped
+            if not has_ended:
                 await _run_on(server_loop, send(event))
 
         async def call_application() -> None:
-            await self._application(scope, events.get, send_on_server_loop)
+            try:
+                await self._application(scope, receive_on_server_loop, send_on_server_loop)
+            finally:
+                if fetch is not None:
+                    fetch.cancel()
 
-        forwarding = asyncio.create_task(forward_events())
         try:
             await self.run(call_application())
         finally:
-            forwarding.cancel()
+            has_ended = True
 
 
-def _run_on(loop: asyncio.AbstractEventLoop, coroutine: Any) -> Awaitable[None]:
+def _run_on(loop: asyncio.AbstractEventLoop, coroutine: Any) -> asyncio.Future[Any]:
     return asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, loop))

@@ -14,6 +14,7 @@ from raftlog.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE, O
 logger = logging.getLogger("raftlog.transport")
 
 LOG_INTERVAL: Final = 10.0  # seconds between two lines about the same close code
+FLOOD_REMEDY: Final = "If this recurs, put the port behind a firewall"
 _ALWAYS_A_FRAME: Final = (BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE)  # in the handshake too
 # Reasons to refuse a frame. Their counters start at 0, so that a rate in the metrics shows the first refusal.
 OF_FRAMES: Final = (*_ALWAYS_A_FRAME, WRONG_NODE, OVERLOADED)

@@ -44,7 +44,7 @@ ROWS = ["adopted", "backed up", "latest"]
 
 os.fsync = os.fdatasync = lambda descriptor: None  # what a killed process has written survives without them
 django_settings.configure(
-    SECRET_KEY="tests only",
+    SECRET_KEY="a key for tests only",
     INSTALLED_APPS=["django.contrib.sessions", "raftlog"],
     DATABASES={"default": DATABASE | ({"NAME": str(HOST / "db")} if IS_SQLITE else {})},
     STORAGES={

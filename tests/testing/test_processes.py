@@ -90,7 +90,7 @@ def test_nodes_die_with_a_parent_that_is_killed(tmp_path):
         import signal, sys
         from pathlib import Path
         from django.conf import settings
-        settings.configure(SECRET_KEY="tests only")
+        settings.configure(SECRET_KEY="a key for tests only")
         from raftlog.testing.processes import ProcessCluster
         cluster = ProcessCluster(1, Path({str(tmp_path / "nodes")!r}), command=[sys.executable, {str(script)!r}])
         cluster.start()

@@ -88,6 +88,9 @@ def run(options: dict[str, Any], output: Output) -> int:
         output.line(f"raftlog {raftlog.__version__}: node {settings.node_id} of cluster {settings.cluster}")
         output.line(f"listening on {host}:{port}, reached at {settings.address}; local socket {settings.socket_path}")
         output.line(f"log in {settings.data_dir}; see the members with: manage.py raft members")
+        if settings.secret_keys == conf.derived_secret_keys(settings.cluster):
+            for problem in conf.short_django_secrets():  # with several hosts, load_settings() has refused them
+                output.line(str(problem), style="yellow")
         node = current_node()
         if node is not None and not node.service.state.raft.configuration.servers:
             members = " or ".join(settings.members)
