@@ -38,6 +38,7 @@ async def _async_until_drained(chunks: AsyncIterator[bytes]) -> AsyncIterator[by
     loop = asyncio.get_running_loop()
     waiting: asyncio.Timeout | None = None  # while the view's iterator runs
     must_end = False
+    timer: asyncio.TimerHandle
 
     def check() -> None:
         nonlocal must_end, timer

@@ -95,7 +95,7 @@ class PublicConnections(WrappingFactory):
     """Wraps each connection of `factory` in a PublicConnection, and holds the limits that they share."""
 
     def __init__(self, factory: Any, refusals: Refusals, max_upload_bytes: int) -> None:
-        super().__init__(factory)
+        super().__init__(factory)  # type: ignore[no-untyped-call]
         self.refusals = refusals
         self.members_hosts: set[str] = set()  # the addresses from which a connection has been authenticated
         self.next_is_urgent = False  # the listener sets this before it passes a connection on
@@ -140,7 +140,7 @@ class PublicConnection(ProtocolWrapper):
     """
 
     def __init__(self, public: PublicConnections, protocol: Any, reads: ReadQueue, host: str, port: int) -> None:
-        super().__init__(public, protocol)
+        super().__init__(public, protocol)  # type: ignore[arg-type]
         self.public = public
         self.host, self.name = host, f"{host}:{port}"
         self.can_write = asyncio.Event()
@@ -214,13 +214,13 @@ class PublicConnection(ProtocolWrapper):
     def makeConnection(self, transport: Any) -> None:
         self._socket = transport
         transport.doRead, transport.bufferSize = self._read_in_order, READ_BYTES
-        super().makeConnection(transport)
+        super().makeConnection(transport)  # type: ignore[no-untyped-call]
         self.public.add_idle(self)
 
     def dataReceived(self, data: bytes) -> None:
         if self in self.public.idle:  # an upload that is making progress goes to the end
             self.public.idle[self] = self.public.idle.pop(self)
-        self.wrappedProtocol.dataReceived(data)
+        super().dataReceived(data)  # type: ignore[no-untyped-call]
         if self.on_read is not None:
             self.on_read(len(data))
 
@@ -240,7 +240,7 @@ class PublicConnection(ProtocolWrapper):
         self._reads.discard(self)
         self.can_write.set()
         vars(self._socket).pop("doRead", None)
-        super().connectionLost(reason)
+        super().connectionLost(reason)  # type: ignore[no-untyped-call]
         if self.on_end is not None:
             self.on_end()
             self.on_end = None
