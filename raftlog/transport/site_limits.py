@@ -93,6 +93,7 @@ class SiteLimits:
         if not await self._wait_to_start(scope["extensions"][IS_OPEN_EXTENSION]):
             return
         is_starting = True
+        timer: asyncio.TimerHandle
 
         def end_start() -> None:
             nonlocal is_starting
@@ -114,7 +115,7 @@ class SiteLimits:
                 timer = loop.call_later(SLOW_REQUEST, check_if_waiting)
 
         loop = asyncio.get_running_loop()
-        timer: asyncio.TimerHandle = loop.call_later(SLOW_REQUEST, check_if_waiting)
+        timer = loop.call_later(SLOW_REQUEST, check_if_waiting)
         try:
             await self._application(scope, receive, send_response)
         finally:
