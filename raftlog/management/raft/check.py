@@ -29,6 +29,7 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
 
 from raftlog.backup.elsewhere import find_member
+from raftlog.backup.litestream import litestream_problem
 from raftlog.backup.local_state import find_local_state
 from raftlog.checks import TAG
 from raftlog.cluster.ask import fetch_status
@@ -96,9 +97,11 @@ def directory_row(settings: Settings) -> Row:
 
 
 def database_row(settings: Settings) -> Row:
-    """Fails when `raft run` would: on unreplicated rows."""
+    """Fails when `raft run` would: on unreplicated rows. Also fails if Litestream writes to the file."""
     alias = settings.database
     try:
+        if problem := litestream_problem(alias):
+            return ("database", FAILED, problem)
         refuse_unreplicated(settings)
     except DatabaseNotAdopted as error:
         member = find_member(settings)

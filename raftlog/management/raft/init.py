@@ -42,6 +42,7 @@ from raftlog.backup.adopt import (
 )
 from raftlog.backup.elsewhere import count_missing, find_member
 from raftlog.backup.empty import move_directory, now_stamp
+from raftlog.backup.litestream import litestream_problem
 from raftlog.backup.local_state import find_local_state
 from raftlog.backup.losses import Loss, entries_not_applied
 from raftlog.backup.store import BackupError
@@ -98,6 +99,8 @@ def not_replicated(settings: Settings) -> list[str]:
 def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list[str]:
     """Ask for confirmation and move any earlier log aside. Returns the tables that will be adopted."""
     alias = settings.database
+    if problem := litestream_problem(alias):
+        raise BackupError(f"{problem} Nothing was changed.")
     refuse_unlogged(alias)
     refuse_missing_privileges(alias)
     found = inspect_database(alias)
