@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions import InvalidEntry, MalformedEntry
 
 NO_OP: Final = 0
 CONFIGURATION: Final = 1
@@ -74,9 +74,9 @@ def client_payload(kind: int, session: bytes, sequence: int, acknowledged_below:
 
 
 def client_header(payload: bytes) -> ClientHeader:
-    """Decode the header of a client's payload. Raises InvalidEntry if it has none."""
+    """Decode the header of a client's payload. Raises MalformedEntry if it has none."""
     if len(payload) < HEADER_BYTES or payload[0] not in CLIENT_KINDS:
-        raise InvalidEntry(f"a payload of {len(payload)} bytes and kind {payload[:1].hex()} has no client header")
+        raise MalformedEntry(f"a payload of {len(payload)} bytes and kind {payload[:1].hex()} has no client header")
     return ClientHeader._make(_HEADER.unpack_from(payload))
 
 

@@ -58,7 +58,9 @@ from raftlog.runtime.threads import NodeThread
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.metadata.position import check_position
+from raftlog.state_machine.validation import check_entry
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
 from raftlog.storage.interest import Interest
@@ -332,6 +334,10 @@ class Node:
         self.describe = partial(describe_applied, service.state, storage.log)
         self.readiness = Readiness(settings, service)
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
+        if isinstance(machine, DatabaseStateMachine):
+            service.state.proposals.check_entry = partial(
+                check_entry, vendor=vendor_of(self.settings), commands=registry
+            )
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 

@@ -20,12 +20,13 @@ from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import FILE, KEY, SCHEMA, TRANSACTION
+from raftlog.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTION, client_header
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.coordinator.lock_table import HOLD_LIMIT, LockTable
 from raftlog.exceptions import (
     CommandNotSupported,
+    InvalidEntry,
     LeaderBusy,
     NoLeader,
     NotLeader,
@@ -85,6 +86,8 @@ class Proposals:
         self._leader_busy = ""
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.known_commands: KnownCommands | None = None
+        # Raises InvalidEntry for a payload that the leader must not append. node/node.py sets it once.
+        self.check_entry: Callable[[bytes], object] = client_header
         # Calls for proposals that were refused while they were placed. ConsensusState.process_ready() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
@@ -134,7 +137,7 @@ class Proposals:
 
         Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
         """
-        if unsupported := self._unsupported(message.payloads):
+        if unsupported := self._refusals(message.payloads):
             text = next(iter(unsupported.values()))
             return self._forward_response(message.sender, message.request_id, 0, "unsupported", unsupported, text)
         passing, held_back = self._partition(message.payloads)
@@ -145,6 +148,20 @@ class Proposals:
             return response
         self._locks.hold(held_back, message.sender, message.request_id, now)
         return None
+
+    def _refusals(self, payloads: list[bytes]) -> dict[bytes, str]:
+        """On the leader, map the key of each payload that must not be appended to the reason."""
+        invalid = {}
+        for payload in payloads if self._raft.role is Role.LEADER else ():
+            try:
+                self.check_entry(payload)
+            except InvalidEntry as error:
+                invalid[payload[KEY]] = str(error)
+        return invalid | self._unsupported([payload for payload in payloads if payload[KEY] not in invalid])
+
+    def _end_refused(self, keys: list[bytes], text: str) -> DeferredCalls:
+        commands = [key for key in keys if self.waiters[key].payload[0] == COMMAND]
+        return self._end(commands, CommandNotSupported, text) + self._end(keys, NotProposed, text)
 
     def _unsupported(self, payloads: list[bytes]) -> dict[bytes, str]:
         """On the leader, map the key of each payload that some voter could not apply to the reason."""
@@ -323,7 +340,7 @@ class Proposals:
         refused = self._unplace(keys, were_refused=True)
         ended = [key for key in refused if not self.waiters[key].placements]
         if response.reason == "unsupported":  # the leader has not appended the others either: place them again now
-            answered = self._end(ended, CommandNotSupported, response.text)
+            answered = self._end_refused(ended, response.text)
             self._place(self._unplace(untouched, were_refused=True), now)
             return answered
         if response.reason == "leader_busy":  # the callers keep waiting
@@ -408,10 +425,10 @@ class Proposals:
         keys = [key for key in keys if key in self.waiters]
         if not keys:
             return
-        if unsupported := self._unsupported([self.waiters[key].payload for key in keys]):
+        if unsupported := self._refusals([self.waiters[key].payload for key in keys]):
             for key, reason in unsupported.items():
                 if not self.waiters[key].placements:
-                    self.refused += self._end([key], CommandNotSupported, reason)
+                    self.refused += self._end_refused([key], reason)
             keys = [key for key in keys if key not in unsupported]
         if raft.role is Role.LEADER:
             if not self._append_own(keys, now):

@@ -12,15 +12,17 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS
-from raftlog.exceptions import ApplyStopped, DatabaseReplaced, InvalidEntry
+from raftlog.exceptions import DatabaseReplaced, InvalidEntry, MalformedEntry, UnknownEntry
 from raftlog.state_machine.batch import SHORT, Entry
 from raftlog.state_machine.commands.context import runs_command
 from raftlog.state_machine.failures import is_infrastructure
 from raftlog.state_machine.metadata.applied import Applied, read_applied
 from raftlog.state_machine.metadata.tables import has_tables
 from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort, port_of
+from raftlog.state_machine.sqlite.config import has_open_transaction
 from raftlog.state_machine.sqlite.guard import SqliteGuard
 from raftlog.state_machine.transactions.certify import ApplyResult
+from raftlog.state_machine.transactions.write_set import decode_write_set
 
 INCOMPLETE_CHANGES: Final = (
     "the command caught a database error outside its own atomic() block, so its changes are incomplete. Wrap the "
@@ -116,7 +118,8 @@ class ApplyConnection:
             self.transactions.end_short_transactions()
         around: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         if mode is Mode.ALONE and payloads[0][0] in WRITE_SET_KINDS:
-            around = self.transactions.foreign_keys_for(payloads[0][HEADER_BYTES:])
+            with contextlib.suppress(InvalidEntry):  # apply_transaction() deals with it
+                around = self.transactions.foreign_keys_for(decode_write_set(payloads[0][HEADER_BYTES:]))
         watched = self.connection.execute_wrapper(self._watch)
         atomic = transaction.atomic(using=self.alias, durable=True)
         with self.connection.wrap_database_errors, around, watched, atomic:
@@ -153,11 +156,13 @@ class ApplyConnection:
             self.transactions.record(index)
 
     def apply_transaction(self, entry: Entry, mode: Mode) -> ApplyResult:
-        """Apply a transaction or schema entry. Raises RetryBatch, ApplyStopped, database errors."""
+        """Apply a transaction or schema entry. Raises RetryBatch, UnknownEntry, database errors."""
         try:
             apply_result = self.transactions.apply(entry.index, entry.payload[HEADER_BYTES:], mode, entry.log_time)
+        except MalformedEntry as error:
+            return self.transactions.applier.malformed(error)
         except InvalidEntry as error:
-            raise ApplyStopped(f"entry {entry.index}: {error}") from error
+            raise UnknownEntry(f"entry {entry.index}: {error}") from error
         if self.guard is not None:  # certification has already checked the entry's foreign keys, so clear the flag
             self.guard.check_entry()
         return apply_result
@@ -182,7 +187,7 @@ class ApplyConnection:
         try:
             return execute(sql, params, many, context)
         except DjangoDatabaseError as error:
-            is_open = getattr(self.connection.connection, "in_transaction", True)  # only SQLite's has this
+            is_open = self.connection.vendor != "sqlite" or has_open_transaction(self.connection.connection)
             is_undone = isinstance(error, IntegrityError) and not is_open
             if self.failure is None and (is_undone or is_infrastructure(error, self.driver_error)):
                 self.failure = error

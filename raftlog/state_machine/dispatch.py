@@ -1,6 +1,6 @@
 """Runs the entries of one apply transaction according to their kind, in the apply thread.
 
-Rule: always a result.
+Rules: always a result, malformed entries.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from django.db import transaction
 
 from raftlog.consensus.configuration import decode_configuration
 from raftlog.consensus.entries import (
+    CLIENT_KINDS,
     COMMAND,
     CONFIGURATION,
     FEATURE_VERSION,
@@ -30,11 +31,11 @@ from raftlog.consensus.entries import (
     EntryBatch,
     client_header,
 )
-from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
+from raftlog.exceptions import ApplyStopped, InvalidEntry, MalformedEntry, NeedsSnapshot, UnknownEntry
 from raftlog.runtime.ports import APPLIED, FAILED, Outcome
 from raftlog.state_machine import features
 from raftlog.state_machine.batch import Entry, Run, entries
-from raftlog.state_machine.commands import queued
+from raftlog.state_machine.commands import codec, queued
 from raftlog.state_machine.commands.call import find_command, judge
 from raftlog.state_machine.commands.call import run as run_command
 from raftlog.state_machine.commands.context import CommandContext, applying
@@ -97,6 +98,8 @@ class Dispatcher:
 
     def _run_entry(self, entry: Entry) -> None:
         kind, run = entry.payload[0], self._run
+        if kind in CLIENT_KINDS and len(entry.payload) < HEADER_BYTES:
+            return  # it has no session that could store a result
         if kind == COMMAND and self._database.transactions.queues_commands:
             self._queue_command(entry)
         elif kind == COMMAND or kind in WRITE_SET_KINDS:
@@ -124,6 +127,12 @@ class Dispatcher:
         run = self._run
 
         def queue() -> Result:
+            try:
+                codec.decode_command_entry(memoryview(entry.payload)[HEADER_BYTES:])
+            except MalformedEntry as error:
+                return Result(FAILED, entry.index, encode_failure(error, ()))
+            except InvalidEntry:
+                pass  # only the primary has to understand it
             queued.add(run.cursor, entry)
             run.has_queued = True
             raise _Queued
@@ -204,7 +213,7 @@ class Dispatcher:
         if entry.payload[0] == SCHEMA or self._database.transactions.applier.has_replayed:
             self._run.statement_index = entry.index
         # The primary has committed such rows, and may have acknowledged them, so not even a majority may reject them.
-        is_final = self._database.transactions.queues_commands and self._run.statement_index != entry.index
+        is_final = self._database.transactions.applier.has_origin and self._run.statement_index != entry.index
         if cause is not None and status == FAILED and not (is_final and cause.is_refusal and self._watch.has_peers()):
             self._hold_until_confirmed(entry, result, cause)
         elif cause is not None and self._watch.has_peers():
@@ -213,7 +222,10 @@ class Dispatcher:
 
     def _run_command(self, entry: Entry) -> Result:
         database, mode, rejection = self._database, self._run.mode, self._rejection
-        command, body = find_command(self._commands, entry)
+        try:
+            command, body = find_command(self._commands, entry)
+        except MalformedEntry as error:
+            return Result(FAILED, entry.index, encode_failure(error, ()))
         context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
         applying.command, cause = context, None
         try:

@@ -18,7 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.fingerprint import Unhashed
-from raftlog.state_machine.transactions.write_set import CommandResult, UpkeepStatement
+from raftlog.state_machine.transactions.write_set import CommandResult, UpkeepStatement, WriteSet
 
 if TYPE_CHECKING:
     from raftlog.state_machine.transactions.applier import BaseApplier
@@ -76,7 +76,7 @@ class TransactionPort:
     def end_short_transactions(self) -> None:
         """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
 
-    def foreign_keys_for(self, body: bytes) -> AbstractContextManager[None]:
+    def foreign_keys_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
         """Configure foreign key enforcement around the transaction of an entry that is applied alone."""
         return contextlib.nullcontext()
 

@@ -198,18 +198,20 @@ def test_an_error_of_this_node_alone_stops_apply_and_names_the_entry(sqlite, kin
     ("payload", "match"),
     [
         (
-            client_payload(kind=TRANSACTION, session=SESSION, sequence=1, acknowledged_below=0, body=b""),
+            client_payload(kind=TRANSACTION, session=SESSION, sequence=1, acknowledged_below=0, body=b"\x91\x02"),
             "entry 4: ",
         ),
         (
-            client_payload(kind=3, session=SESSION, sequence=1, acknowledged_below=0, body=b"\xc1"),
-            "entry 4 contains a command that cannot be decoded",
+            client_payload(
+                kind=3, session=SESSION, sequence=1, acknowledged_below=0, body=b"\x95\xa1x\x01\x80\xc0\xc0"
+            ),
+            "entry 4: a command cannot be decoded",
         ),
         (configuration("d" * 32), f"entry 4 belongs to cluster {'d' * 32}, but the database to {CLUSTER}"),
     ],
     ids=["kind", "body", "cluster"],
 )
-def test_an_entry_that_cannot_be_understood_stops_apply(sqlite, payload, match):
+def test_an_entry_of_a_newer_release_or_another_cluster_stops_apply(sqlite, payload, match):
     machine = DatabaseStateMachine("default")
     stopped_at(machine, [*opened().payloads, payload], match)
     assert machine.last_applied == 3

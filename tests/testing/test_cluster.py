@@ -1,10 +1,12 @@
 """raft_cluster: nodes in the test's process, with databases of their own and faults on call."""
 
 import math
+import queue
+import re
 import sqlite3
 import threading
 import time
-from itertools import permutations
+from itertools import permutations, product
 
 import pytest
 from django.db import connections
@@ -12,6 +14,10 @@ from django.db import connections
 import raftlog
 from raftlog.client.propose import current_session
 from raftlog.client.session import ClientSession
+from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, OPEN_SESSION, client_payload
+from raftlog.runtime.ports import NOT_PROPOSED
+from raftlog.state_machine.commands import codec
+from raftlog.state_machine.failures import proposal_failure
 from tests.state_machine.warehouse.commands import OutOfStock, add_item, take
 from tests.state_machine.warehouse.models import Item
 
@@ -168,3 +174,16 @@ def test_a_name_that_is_not_a_node_is_refused(raft_cluster):
         cluster.kill("x")
     with pytest.raises(ValueError, match="nodes is 0"):
         raft_cluster(nodes=0)
+
+
+def test_the_leader_appends_no_entry_that_it_cannot_decode(raft_cluster):
+    cluster = raft_cluster(nodes=3)
+    other_arguments = codec.encode_command(add_item.name, add_item.version, {"colour": "red"})
+    entries = [*((kind, b"text") for kind in CLIENT_KINDS - {OPEN_SESSION}), (COMMAND, other_arguments)]
+    before, outcomes = cluster.wait_applied(), queue.SimpleQueue()
+    for name, (kind, body) in product([cluster.leader(), cluster.followers()[0]], entries):
+        cluster._node(name).server.propose([client_payload(kind, bytes(16), 1, 0, body)], 60, outcomes.put)
+        (outcome,) = outcomes.get(timeout=90)
+        assert outcome.status == NOT_PROPOSED
+        assert re.search("cannot be decoded|does not take", str(proposal_failure(outcome)))
+    assert cluster.wait_applied() - before < len(entries)  # an election may have added one

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
 from django.db import IntegrityError
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.consensus.entries import HEADER_BYTES
-from raftlog.exceptions import ApplyStopped, NotMigrated, UnknownEntry
+from raftlog.exceptions import ApplyStopped, InvalidEntry, MalformedEntry, NotMigrated, UnknownEntry
 from raftlog.runtime.ports import APPLIED, FAILED
 from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.commands import codec, idempotency
@@ -28,14 +27,13 @@ MAX_RESULT_BYTES: Final = 1 << 20  # not a setting, because it affects apply res
 
 
 def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, CommandBody]:
-    """The function that an entry names, and the body of the entry. Raises UnknownEntry, ApplyStopped."""
+    """The function that an entry names, and the body of the entry. Raises UnknownEntry, MalformedEntry."""
     try:
-        body = codec.decode_command(memoryview(entry.payload)[HEADER_BYTES:])
-    except msgspec.DecodeError as error:
-        raise ApplyStopped(
-            f"entry {entry.index} contains a command that cannot be decoded: {error}. Install the version of "
-            "raftlog that the other hosts run and restart the node"
-        ) from error
+        body = codec.decode_command_entry(memoryview(entry.payload)[HEADER_BYTES:])
+    except MalformedEntry:
+        raise
+    except InvalidEntry as error:
+        raise UnknownEntry(f"entry {entry.index}: {error}, and restart the node") from error
     name, version, arguments = body.name, body.version, body.arguments
     command = commands.get(name, version)
     if command is None:

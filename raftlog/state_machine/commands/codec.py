@@ -22,6 +22,7 @@ import msgspec
 from msgspec.msgpack import Ext
 
 from raftlog.exceptions import InvalidArguments
+from raftlog.state_machine.undecodable import DECODE_ERRORS, undecodable
 
 MIN_INT: Final = -(2**63)
 MAX_INT: Final = 2**64 - 1
@@ -102,6 +103,20 @@ def decode_command(body: bytes | memoryview) -> CommandBody:
     """Raises msgspec.DecodeError (ValidationError included)."""
     decoded: CommandBody = _decode(_command_decoder, body)
     return decoded
+
+
+def decode_command_entry(body: bytes | memoryview) -> CommandBody:
+    """Raises MalformedEntry, or InvalidEntry if another host may know a field or a type that this one does not."""
+    try:
+        return decode_command(body)
+    except DECODE_ERRORS as error:
+        try:
+            # In every release, a command begins with its name, version and arguments.
+            fields = msgspec.msgpack.decode(body, type=list[msgspec.Raw])
+            msgspec.msgpack.decode(msgspec.msgpack.encode(fields[:3]), type=tuple[str, int, dict[str, msgspec.Raw]])
+        except DECODE_ERRORS as fault:
+            raise undecodable("a command", fault, may_be_newer=False) from error
+        raise undecodable("a command", error, may_be_newer=True) from error
 
 
 # Encoding

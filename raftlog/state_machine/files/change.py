@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final, Literal, get_args
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions import MalformedEntry
+from raftlog.state_machine.undecodable import DECODE_ERRORS, undecodable
 
 CHUNK_BYTES: Final = 1 << 20  # the most that one entry carries
 # These are constants, because a host's own limits must not decide a result.
@@ -14,6 +15,8 @@ MAX_NAME_BYTES: Final = 1024
 MAX_COMPONENT_BYTES: Final = 255
 TEMPORARY: Final = ".raftlog-"  # the prefix of a file that is about to be renamed
 LOST_AND_FOUND: Final = b"lost+found"  # belongs to root if MEDIA_ROOT is a mount point
+
+Action = Literal["write", "save", "discard", "delete"]
 
 
 class FileChange(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -23,7 +26,7 @@ class FileChange(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True)
     After a "save" has failed, it can be repeated with another name.
     """
 
-    action: Literal["write", "save", "discard", "delete"]
+    action: Action
     name: bytes = b""  # relative to MEDIA_ROOT
     upload: int = 0  # the index of the upload's first entry, or 0 in that entry itself
     offset: int = 0
@@ -39,13 +42,28 @@ _decode = msgspec.msgpack.Decoder(FileChange).decode
 
 
 def decode_change(body: bytes | memoryview) -> FileChange:
-    """Raises InvalidEntry."""
+    """Raises MalformedEntry, or InvalidEntry if a newer release may have made the entry (rule: malformed entries)."""
     try:
-        return _decode(body)
-    except msgspec.MsgspecError as error:
-        raise InvalidEntry(
-            f"a file entry cannot be decoded: {error}. Install the version of raftlog that made it"
-        ) from error
+        change = _decode(body)
+    except DECODE_ERRORS as error:
+        raise undecodable("a file entry", error, may_be_newer=_has_new_names(body)) from error
+    modes = (change.file_mode or 0, change.directory_mode or 0)
+    if (
+        not all(0 <= number < 2**63 for number in (change.upload, change.offset))
+        or not 0 <= min(modes) <= max(modes) < 2**16
+    ):
+        raise MalformedEntry("a file entry has an upload, offset or mode that is out of range. Report this as a bug")
+    return change
+
+
+def _has_new_names(body: bytes | memoryview) -> bool:
+    """Return whether the entry has an action or a field that a later release may have added."""
+    try:
+        fields = msgspec.msgpack.decode(body, type=dict[str, msgspec.Raw])
+        action = msgspec.msgpack.decode(fields["action"], type=str)
+    except (KeyError, *DECODE_ERRORS):
+        return False
+    return action not in get_args(Action) or not fields.keys() <= set(FileChange.__struct_fields__)
 
 
 def name_error(name: bytes) -> str:

@@ -12,11 +12,13 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.consensus.entries import HEADER_BYTES, KEY, client_header
+from raftlog.exceptions import MalformedEntry
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.files.catalog import has_catalog, locked, open_catalog
 from raftlog.state_machine.files.change import FileChange, decode_change, name_error, parents_of
 from raftlog.state_machine.files.media import Media, is_placeholder
+from raftlog.state_machine.metadata.sessions import MAX_SEQUENCE
 
 MISSING: Final = "is missing"
 UNKNOWN: Final = "was not saved through the storage"
@@ -57,9 +59,14 @@ class FileMachine:
                 self._one("UPDATE position SET applied = ?", index)
 
     def apply(self, entry: Entry) -> Outcome:
-        """Also raises InvalidEntry."""
-        _, session, sequence, below = client_header(entry.payload)
-        change = decode_change(memoryview(entry.payload)[HEADER_BYTES:])
+        """Also raises InvalidEntry, if only a newer release can apply the entry."""
+        try:
+            _, session, sequence, below = client_header(entry.payload)
+            change = decode_change(memoryview(entry.payload)[HEADER_BYTES:])
+            if max(sequence, below) > MAX_SEQUENCE:
+                raise MalformedEntry(f"a sequence is above {MAX_SEQUENCE}")
+        except MalformedEntry:  # a repetition fails in the same way, so the result is not stored
+            return Outcome(entry.payload[KEY], APPLIED, entry.index, b"EINVAL")
         with self.catalog:
             self._one("UPDATE position SET applied = max(applied, ?)", entry.index)
             if self._one("SELECT 1 FROM results WHERE session = ? AND below > ?", session, sequence):
@@ -84,6 +91,8 @@ class FileMachine:
             return ""
         if change.action == "delete":
             return name_error(change.name) or self._delete(change.name, entry.index)
+        if change.offset > (self._one("SELECT size FROM files WHERE content = ?", change.upload) or (0,))[0]:
+            return "ETIMEDOUT" if change.upload else "EINVAL"  # it would leave a gap, which looks like a damaged disk
         if not change.upload:
             self._one("INSERT INTO files VALUES (?, NULL, 0, ?, NULL, NULL)", content, entry.log_time)
         elif not self._one("SELECT 1 FROM files WHERE content = ? AND name IS NULL AND removed IS NULL", content):

@@ -31,6 +31,11 @@ def guard_shadows(connection: sqlite3.Connection) -> None:
         _configure(connection, _DEFENSIVE, on=True)
 
 
+def has_open_transaction(connection: sqlite3.Connection) -> bool:
+    """Return whether SQLite itself has a transaction. raftlog's `in_transaction` describes the application's."""
+    return bool(sqlite3.Connection.in_transaction.__get__(connection))
+
+
 def cannot_replay_virtual() -> str:
     """Return the reason why virtual tables are unsupported here, or "" if they are supported."""
     if sqlite3.sqlite_version_info < _NAMES_SHADOWS:
@@ -40,7 +45,7 @@ def cannot_replay_virtual() -> str:
 
 def _configure(connection: sqlite3.Connection, option: int, *, on: bool) -> None:
     if sys.version_info >= (3, 12):
-        connection.setconfig(option, on)
+        sqlite3.Connection.setconfig(connection, option, on)  # raftlog's subclass refuses these options
         return
     # The first field of CPython's connection object is the sqlite3* handle.
     database = ctypes.c_void_p.from_address(id(connection) + object.__basicsize__)

@@ -58,7 +58,7 @@ class SqliteGuard:
         raw.execute("PRAGMA temp_store = FILE")
         if not self._watches:
             return
-        raw.create_function(FLAG_FUNCTION, 0, self._raise_flag)
+        sqlite3.Connection.create_function(raw, FLAG_FUNCTION, 0, self._raise_flag)  # the subclass reserves the name
         self._schema_version = self._read_schema_version()
         keys = foreign_keys(raw)
         has_triggers = "SELECT EXISTS (SELECT 1 FROM main.sqlite_master WHERE type = 'trigger')"

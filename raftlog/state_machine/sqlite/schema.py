@@ -105,6 +105,10 @@ def affinity(declared: str) -> str:
     return "REAL" if any(word in declared for word in ("REAL", "FLOA", "DOUB")) else "NUMERIC"
 
 
+def is_numeric(declared: str) -> bool:
+    return affinity(declared) not in ("TEXT", "BLOB")
+
+
 def _comparable_type(declared: str, sql: str) -> type | None:
     # Under a collation, two different strings may compare equal.
     found = {"INTEGER": int, "TEXT": str}.get(affinity(declared))
@@ -132,6 +136,7 @@ class Schema:
         self._referring: dict[str, list[ForeignKey]] | None = None
         # Table -> has_plain_references().
         self._plain: dict[str, bool] = {}
+        self._orphan_queries: dict[ForeignKey, str] = {}
         # These are None until they are read.
         self._stored: dict[str, tuple[str, str]] | None = None  # see _declaration()
         self._has_triggers: bool | None = None
@@ -166,6 +171,7 @@ class Schema:
         self.version = -1
         self._table_schemas.clear()
         self._plain.clear()
+        self._orphan_queries.clear()
         self._referring = None
         self._has_triggers = self._stored = None
         self._virtual_tables = self._triggered = None
@@ -245,6 +251,34 @@ class Schema:
             keys = [*self.foreign_keys(name), *self.referring_to(name)]
             found = self._plain[name] = all(key.is_plain for key in keys)
         return found
+
+    def orphan_query(self, key: ForeignKey) -> str:
+        """Return a query for a child row that has the values in its parameters, and no parent.
+
+        As in SQLite's own check, values are compared with the affinity and collation of the parent's columns.
+        """
+        if key not in self._orphan_queries:
+            self._orphan_queries[key] = self._make_orphan_query(key)
+        return self._orphan_queries[key]
+
+    def _make_orphan_query(self, key: ForeignKey) -> str:
+        collations = {}
+        for index in self.indexes(key.parent):
+            if index.is_unique and sorted(index.columns) == sorted(key.parent_columns):
+                collations = dict(zip(index.columns, index.collations, strict=True))
+        of_child, of_parent = self.declared_types(key.table), self.declared_types(key.parent)
+        has_values, is_parent = [], []
+        for number, (child, parent) in enumerate(zip(key.columns, key.parent_columns, strict=True), 1):
+            column = f"child.{quoted(child)}"
+            has_value = f"{column} = ?{number} COLLATE {quoted(collations.get(parent, 'BINARY'))}"
+            if is_numeric(of_parent.get(parent, "")) and not is_numeric(of_child[child]):
+                has_value = f"({has_value} OR {column} = CAST(?{number} AS NUMERIC))"
+            has_values.append(has_value)
+            is_parent.append(f"parent.{quoted(parent)} = +{column}")  # the plus removes the child's affinity
+        return (
+            f"SELECT 1 FROM main.{quoted(key.table)} AS child WHERE {' AND '.join(has_values)} AND NOT EXISTS "
+            f"(SELECT 1 FROM main.{quoted(key.parent)} AS parent WHERE {' AND '.join(is_parent)}) LIMIT 1"
+        )
 
     def _rows(self, sql: str, *parameters: object) -> list[tuple[Any, ...]]:
         return self._cursor.execute(sql, parameters).fetchall()

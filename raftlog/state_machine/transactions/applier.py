@@ -11,15 +11,17 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
-from typing import Any
+from typing import Any, Final
 
+from raftlog.exceptions import InvalidEntry, MalformedEntry
 from raftlog.state_machine.metadata.applied import DIALECTS
 from raftlog.state_machine.metadata.changes import Group
 from raftlog.state_machine.port import Mode, RetryBatch
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.state_machine.transactions.fragments import FRAGMENT_TABLE, FragmentStore
-from raftlog.state_machine.transactions.table_schema import TableSchema
+from raftlog.state_machine.transactions.table_schema import TableSchema, UnsupportedTable
 from raftlog.state_machine.transactions.versions import BaseVersions
+from raftlog.state_machine.transactions.well_formed import check_values, check_write_set
 from raftlog.state_machine.transactions.write_set import (
     FAST_PATH,
     FORMAT,
@@ -28,6 +30,17 @@ from raftlog.state_machine.transactions.write_set import (
     UpkeepStatement,
     WriteSet,
     decode_write_set,
+)
+
+# What Python raises for a value of the wrong shape, but also for a bug in this release.
+_UNEXPECTED: Final = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    LookupError,
+    TypeError,
+    ValueError,
+    UnsupportedTable,
 )
 
 
@@ -49,6 +62,7 @@ class BaseApplier(ABC):
         self.unexplained: Unexplained | None = None
         self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
         self.has_replayed = False  # whether it ran a large statement, whose result the other hosts must confirm
+        self.has_origin = False  # whether PostgreSQL's primary has run it
 
     @property
     def applied_index(self) -> int:
@@ -62,22 +76,45 @@ class BaseApplier(ABC):
     def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> ApplyResult:
         """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
 
-        InvalidEntry is raised before any change. After RetryBatch or a driver error, the caller must roll back.
+        InvalidEntry leaves no change. After RetryBatch or a driver error, the caller must roll back.
         """
+        check_write_set(write_set, self.versions.vendor)
         self.versions.open()
         self.prepare()
         self.effects, self.unexplained = (b"", []), None
+        self.has_origin = write_set.origin is not None
         self.has_replayed = bool(write_set.flags & HAS_REPLAYS)
         if write_set.fragments is None:
             return self._apply(index, write_set, mode)
         try:
             whole = self.fragments.assemble(write_set.fragments)
+            check_write_set(whole, self.versions.vendor)
         except Refused as refused:
             apply_result = refused.apply_result
+        except MalformedEntry as error:
+            apply_result = self.malformed(error)
         else:
             apply_result = self._apply(index, whole, mode)
         self.prepare()
         self.fragments.delete(write_set.fragments.stream)
+        return apply_result
+
+    def malformed(self, error: MalformedEntry, *, is_certain: bool = True) -> ApplyResult:
+        """Return the result of an entry that cannot be applied. If that `is_certain`, no host has to ask the others."""
+        self.effects, self.has_replayed = (b"", []), False
+        self.unexplained = None if is_certain else Unexplained("", None, str(error), is_refusal=True)
+        return ApplyResult(ApplyStatus.REFUSED, f"DatabaseError: {error}")
+
+    def _run(self, entry: Any, write_set: WriteSet) -> ApplyResult:
+        """An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries)."""
+        try:
+            apply_result: ApplyResult = entry.run()
+        except _UNEXPECTED as error:
+            check_values(write_set, self.versions.vendor, self.schema.find)
+            raise InvalidEntry(
+                f"this version of raftlog fails on a transaction with {error!r}. Report this as a bug, and install a "
+                "version that can apply it"
+            ) from error
         return apply_result
 
     def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
@@ -85,15 +122,20 @@ class BaseApplier(ABC):
         saved = None if mode is Mode.TOGETHER else self.versions.savepoint()
         if saved:
             self.cursor.execute("SAVEPOINT raftlog_entry")
+
         try:
-            apply_result: ApplyResult = entry.run()
+            apply_result = self._run(entry, write_set)
+        except MalformedEntry as error:
+            self._roll_back(saved)
+            # The primary commits its transaction without reading the steps.
+            apply_result = self.malformed(error, is_certain=not self.has_origin)
+        except InvalidEntry:
+            self._roll_back(saved)  # so that the entries before it can be committed
+            raise
         except (Refused, self.connection.Error) as error:
             apply_result = error.apply_result if isinstance(error, Refused) else self.apply_result_of(error)
-            if saved:
-                self.undo()
-                self.versions.restore(saved)
-            elif entry.is_certified:  # it may have changed rows
-                raise RetryBatch(Mode.GUARDED) from error
+            if saved or entry.is_certified:  # only then may it have changed rows
+                self._roll_back(saved)
             if apply_result.kind is ApplyStatus.REFUSED:
                 self.unexplained = Unexplained("", None, str(error), is_refusal=True)
             # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
@@ -104,6 +146,13 @@ class BaseApplier(ABC):
         if saved:
             self.cursor.execute("RELEASE raftlog_entry")
         return apply_result
+
+    def _roll_back(self, saved: Any) -> None:
+        """Undo the entry. Without a savepoint, the whole batch has to be applied again."""
+        if not saved:
+            raise RetryBatch(Mode.GUARDED)
+        self.undo()
+        self.versions.restore(saved)
 
     def record_captured(
         self, index: int, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]

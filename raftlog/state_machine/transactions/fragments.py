@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry
 from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
@@ -25,7 +24,9 @@ from raftlog.state_machine.transactions.write_set import (
     WriteSet,
     decode_write_set,
     encode_write_set,
+    has_new_step,
 )
+from raftlog.state_machine.undecodable import DECODE_ERRORS, undecodable
 
 FRAGMENT_BYTES: Final = 2 << 20  # the most that one entry carries
 # Microseconds of log time after its last fragment, until a transaction that was never committed is deleted.
@@ -57,11 +58,9 @@ class Parts:
         for number in range(self.count):
             try:
                 steps = _decode_part(self.read(number))
-            except msgspec.MsgspecError as error:
-                raise InvalidEntry(
-                    f"part {number} of a transaction cannot be decoded: {error}. Install the version of raftlog that "
-                    "made it"
-                ) from error
+            except DECODE_ERRORS as error:
+                is_newer = has_new_step(self.read(number))
+                raise undecodable(f"part {number} of a transaction", error, may_be_newer=is_newer) from error
             yield from steps
 
 

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.state_machine.undecodable import DECODE_ERRORS, undecodable
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -359,21 +359,38 @@ def encode_write_set(write_set: WriteSet) -> bytes:
     return _write_set_encoder.encode(write_set)
 
 
-def decode_write_set(body: bytes) -> WriteSet:
-    """Raises InvalidEntry unless the bytes are a write set in this version's format."""
+def decode_write_set(body: bytes | memoryview) -> WriteSet:
+    """Raises MalformedEntry, or InvalidEntry if a newer release may have made the entry (rule: malformed entries)."""
     try:
         write_set = _write_set_decoder.decode(body)
-    except msgspec.MsgspecError as error:
-        raise InvalidEntry(
-            f"a transaction entry of {len(body)} bytes cannot be decoded: {error}. Install the version of raftlog that "
-            "made it"
-        ) from error
-    if write_set.format != FORMAT:
-        raise InvalidEntry(
-            f"a transaction entry has format {write_set.format}, and this version reads {FORMAT}; "
-            "install the version of raftlog that made it"
-        )
+        if write_set.format != FORMAT:
+            raise msgspec.ValidationError(f"it has format {write_set.format}, and this version reads {FORMAT}")
+    except DECODE_ERRORS as error:
+        fields = dict(zip(WriteSet.__struct_fields__, _items(body), strict=False))
+        is_newer = _first_number(body) > FORMAT or has_new_step(fields.get("steps", b""))
+        raise undecodable(f"a transaction entry of {len(body)} bytes", error, may_be_newer=is_newer) from error
     return write_set
+
+
+def has_new_step(steps: Any) -> bool:
+    """Return whether an encoded list of steps has a tag that a later release may have added."""
+    last_tag = max(kind.__struct_config__.tag for kind in get_args(Step))
+    return any(_first_number(step) > last_tag for step in _items(steps))
+
+
+def _items(encoded: Any) -> list[msgspec.Raw]:
+    try:
+        return msgspec.msgpack.decode(encoded, type=list[msgspec.Raw])
+    except DECODE_ERRORS:
+        return []
+
+
+def _first_number(encoded: Any) -> int:
+    """Return the integer with which an encoded array begins, or -1."""
+    try:
+        return msgspec.msgpack.decode(_items(encoded)[0], type=int)
+    except (IndexError, *DECODE_ERRORS):
+        return -1
 
 
 def reservation(step: Checksum) -> bytes:

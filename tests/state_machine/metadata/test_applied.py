@@ -83,7 +83,7 @@ def before_each_statement(monkeypatch, look):
         return execute(cursor, *arguments, **options)
 
     if connection.vendor == "sqlite":
-        raw.set_trace_callback(look)
+        sqlite3.Connection.set_trace_callback(raw, look)  # also for raftlog's own statements
     else:
         monkeypatch.setattr(psycopg.Cursor, "execute", looking)
 

@@ -95,11 +95,11 @@ class ApplyPort(TransactionPort):
             transaction.write_lock.release()
 
     @contextlib.contextmanager
-    def foreign_keys_for(self, body: bytes) -> Iterator[None]:
+    def foreign_keys_for(self, write_set: WriteSet) -> Iterator[None]:
         """See TransactionPort."""
         transaction = self._transaction
         with transaction.internal():
-            wanted = transaction.applier.enforcement(decode_write_set(body), 1)[0]
+            wanted = transaction.applier.enforcement(write_set, 1)[0]
             transaction.cursor.execute(f"PRAGMA foreign_keys = {wanted}")
         try:
             yield

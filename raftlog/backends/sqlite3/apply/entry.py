@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftlog.backends.sqlite3.apply.references import References, related_tables
 from raftlog.backends.sqlite3.capture.proof import run_proved
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions import MalformedEntry
 from raftlog.redaction import key_without_secrets
 from raftlog.state_machine.metadata.changes import ChangeCollector, Group
 from raftlog.state_machine.metadata.running_hash import encode_differences
@@ -177,6 +177,9 @@ class TransactionEntry:
         self.certify()
         self.is_certified = True
         counters = self.counters() if self.is_schema else {}
+        if self.is_schema and self.checks_references:
+            # The statements need foreign keys, but each row is written on its own, and a child may precede its parent.
+            self.cursor.execute("PRAGMA defer_foreign_keys = ON")
         is_large = not isinstance(self.write_set.steps, list)
         try:
             for step in self.write_set.steps:
@@ -237,7 +240,7 @@ class TransactionEntry:
     def certify(self) -> None:
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
-            raise InvalidEntry(f"entry {self.index} claims to be based on entry {base}. Report this as a bug")
+            raise MalformedEntry(f"entry {self.index} claims to be based on entry {base}. Report this as a bug")
         for allocated in write_set.allocated:
             check_keys_in_order(self.versions, allocated, partial(counter_of, self.cursor))
         recent = self.versions.positions()
