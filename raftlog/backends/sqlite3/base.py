@@ -75,7 +75,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
         while not self._makes_file and (transaction := idle_pool.take(self._opened_with)) is not None:
-            if not transaction.has_lost_its_file():
+            if not (transaction.has_lost_its_file() or transaction.has_own_settings):  # set after Django's close()
                 return transaction.connection
             transaction.close()
         new: Connection = super().get_new_connection(conn_params)
@@ -242,10 +242,3 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _savepoint_commit(self, sid: str) -> None:
         if sid != self._aborted_in or self.local_transaction.state is not State.DEAD:
             super()._savepoint_commit(sid)  # type: ignore[misc]
-
-    def _set_autocommit(self, autocommit: bool) -> None:
-        transaction: Transaction = self.connection.transaction
-        with self.wrap_database_errors:
-            if autocommit and transaction.manual and transaction.state is not State.IDLE:
-                self.connection.commit()  # as the sqlite3 module does when isolation_level becomes None
-        transaction.manual = not autocommit

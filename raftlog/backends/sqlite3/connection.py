@@ -1,23 +1,39 @@
-"""The raw connection and its cursors, which send every statement through the StatementInterceptor."""
+"""The raw connection and its cursors, which send every statement through the StatementInterceptor.
+
+Each method of sqlite3.Connection works as on the stock backend or is refused, and none has an effect after Django's
+close(). tests/backends/sqlite3/test_connection.py lists them all, and fails if Python has added one.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import sqlite3
+import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from operator import call
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.derived import guarded_cursor
+from raftlog.backends.sqlite3.callbacks import Callbacks
+from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
 
 if TYPE_CHECKING:
     from raftlog.backends.sqlite3.interceptor import StatementInterceptor
     from raftlog.backends.sqlite3.transaction import Transaction
+
+_ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
+# The options of setconfig() that change nothing that another host must repeat, or that are replicated with a statement.
+_FREE_OPTIONS: Final = (
+    *("DQS_DDL", "DQS_DML", "ENABLE_FTS3_TOKENIZER", "ENABLE_LOAD_EXTENSION", "ENABLE_QPSG", "ENABLE_VIEW"),
+    *("LEGACY_ALTER_TABLE", "NO_CKPT_ON_CLOSE", "TRIGGER_EQP", "TRUSTED_SCHEMA"),
+)
+# The attributes that SQLite and the sqlite3 module use, which Connection hides behind the application's view of them.
+_INHERITED: Final[Any] = vars(sqlite3.Connection)
 
 
 class GuardedCursor(sqlite3.Cursor):
@@ -63,7 +79,15 @@ class GuardedCursor(sqlite3.Cursor):
     def run(self, sql: str, parameters: Any) -> None:
         """Pass the statement to SQLite, discarding any previous result that was read ahead in the meantime."""
         self.clear()
-        super().execute(sql, parameters)
+        if self.connection.callbacks.has_any:
+            with self.connection.callbacks.running():
+                super().execute(sql, parameters)
+        else:
+            super().execute(sql, parameters)
+
+    def run_many(self, sql: str, runs: Iterable[Any]) -> None:
+        with self.connection.callbacks.running():
+            super().executemany(sql, runs)
 
     def clear(self) -> None:
         """Forget the previous statement's result."""
@@ -75,14 +99,14 @@ class GuardedCursor(sqlite3.Cursor):
 
     def replayed(self, count: int) -> None:
         """Provide the result of a statement that this cursor did not run."""
-        self.run("PRAGMA raftlog_replayed", ())  # it does nothing, but the cursor reads lastrowid
+        super().execute("PRAGMA raftlog_replayed")  # it does nothing, but the cursor reads lastrowid
         self._rows, self._changed = iter(()), count
 
     def read_ahead(self) -> None:
         """Fetch the rest of the result, so that its statement no longer pins a snapshot."""
         if self._rows is None and self._loss is None:
             with contextlib.suppress(sqlite3.ProgrammingError):  # the cursor is closed, and pins nothing
-                self._rows = iter(super().fetchall())
+                self._rows = iter(self._with_text_factory(super().fetchall))
 
     def lose(self, loss: Exception) -> None:
         """Make further fetches raise `loss`, so that an interrupted result is not mistaken for a complete one."""
@@ -97,8 +121,19 @@ class GuardedCursor(sqlite3.Cursor):
                 if self._loss is not None:
                     raise self._loss
                 if self._rows is None:  # the watchdog may have read ahead while this thread waited for the lock
-                    return from_sqlite(*arguments)
+                    return self._with_text_factory(from_sqlite, *arguments)
         return from_rows(self._rows, *arguments)
+
+    def _with_text_factory(self, fetch: Callable[..., Any], *arguments: Any) -> Any:
+        """The sqlite3 module has one text_factory for all cursors of a connection, and raftlog's own need `str`."""
+        connection = self.connection
+        if connection.text_factory is str:
+            return fetch(*arguments)
+        _INHERITED["text_factory"].__set__(connection, connection.text_factory)
+        try:
+            return fetch(*arguments)
+        finally:
+            _INHERITED["text_factory"].__set__(connection, str)
 
     def close(self) -> None:
         with self.connection.transaction.lock:
@@ -130,14 +165,36 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
         return str(super().convert_query(query, param_names=param_names))
 
 
+def _until_closed(name: str) -> Callable[..., Any]:
+    """Wrap an inherited method whose effect cannot be undone, so that the connection is not reused."""
+
+    def method(self: Connection, /, *arguments: Any, **keywords: Any) -> Any:
+        subject = arguments[0] if arguments else keywords.get("name")
+        if name.startswith("create_") and str(subject).lower().startswith("raftlog_"):
+            raise NotReplicable(f"{name}() cannot use the name {subject}, because raftlog_ is reserved; choose another")
+        with self.transaction.lock:
+            self.transaction.has_own_settings = True
+            return getattr(sqlite3.Connection, name)(self, *arguments, **keywords)
+
+    return method
+
+
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcut methods also use guarded cursors."""
 
     # DatabaseWrapper sets both right after opening the connection. ApplyPort replaces the interceptor.
     interceptor: StatementInterceptor
     transaction: Transaction
+    text_factory: Any = str  # see GuardedCursor._with_text_factory()
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        if hasattr(self, "transaction"):
+            raise NotReplicable("an open connection cannot be initialized again; use Django's connection.close()")
+        self.callbacks = Callbacks()
+        self.counted_changes = 0  # see total_changes. The interceptor adds to it
+        self._isolation_level: str | None = None
+        self._has_limits = self._is_closed = False
+        self._blobs: weakref.WeakSet[sqlite3.Blob] | None = None
         # raftlog's own cursors and the application's. Unlike a WeakSet, these sets can be copied from any thread.
         self._own: set[weakref.ref[Any]] = set()
         self._given: set[weakref.ref[Any]] = set()
@@ -163,40 +220,175 @@ class Connection(sqlite3.Connection):
         return self.cursor().executemany(sql, parameters)
 
     def commit(self) -> None:
-        self.interceptor.commit()
+        if self._may_end("COMMIT"):
+            self.interceptor.commit()
 
     def rollback(self) -> None:
-        self.interceptor.rollback()
+        if self._may_end("ROLLBACK"):
+            self.interceptor.rollback()
+
+    def _may_end(self, word: str) -> bool:
+        return self.transaction.state is State.IDLE or self.callbacks.announce(word, sqlite3.SQLITE_TRANSACTION, word)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
         # The inherited method would end SQLite's transaction but leave the captured changes for the next commit.
-        (self.commit if kind is None else self.rollback)()
+        try:
+            if kind is None:
+                self.commit()
+        finally:
+            self.rollback()  # also after a rejected commit
         return False
 
     def executescript(self, script: str) -> Any:
         return self.cursor().executescript(script)
 
+    # SQLite's own transaction begins later than the application's, and is rolled back in a pause and before a commit.
+
+    @property
+    def in_transaction(self) -> bool:
+        return super().in_transaction or self.transaction.state is not State.IDLE
+
+    @property
+    def total_changes(self) -> int:
+        super().total_changes  # noqa: B018  (it raises if the connection is closed)
+        return self.counted_changes
+
+    @property
+    def changes_in_sqlite(self) -> int:
+        return super().total_changes
+
+    @property  # type: ignore[override]
+    def isolation_level(self) -> str | None:
+        return self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, level: str | None) -> None:
+        if level is None:
+            if self.transaction.state is not State.IDLE:
+                self.commit()  # as the sqlite3 module does
+        elif not isinstance(level, str):
+            raise TypeError("isolation_level must be str or None")
+        elif level.upper() not in _ISOLATION_LEVELS:
+            raise ValueError("isolation_level string must be '', 'DEFERRED', 'IMMEDIATE', or 'EXCLUSIVE'")
+        self._isolation_level, self.transaction.manual = level and level.upper(), level is not None
+
+    # Callbacks and settings
+
+    def set_authorizer(self, authorizer_callback: Callable[..., Any] | None) -> None:
+        with self.transaction.lock:
+            super().set_authorizer(self.transaction.authorizer)  # SQLite then prepares each statement again
+            self.callbacks.authorizer = authorizer_callback
+
+    def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
+        with self.transaction.lock:
+            super().set_trace_callback(None if trace_callback is None else self.callbacks.on_trace)
+            self.callbacks.trace = trace_callback
+
+    def set_progress_handler(self, progress_handler: Callable[[], Any] | None, n: int) -> None:
+        with self.transaction.lock:
+            super().set_progress_handler(None if progress_handler is None else self.callbacks.on_progress, n)
+            self.callbacks.progress, self.callbacks.progress_steps = progress_handler, n
+
+    create_aggregate = _until_closed("create_aggregate")
+    create_collation = _until_closed("create_collation")
+    create_function = _until_closed("create_function")
+    create_window_function = _until_closed("create_window_function")
+    if hasattr(sqlite3.Connection, "load_extension"):  # it depends on how Python was built
+        enable_load_extension = _until_closed("enable_load_extension")
+        load_extension = _until_closed("load_extension")
+
+    def setlimit(self, category: int, limit: int, /) -> int:
+        with self.transaction.lock:
+            self.transaction.has_own_settings = self._has_limits = True
+            return super().setlimit(category, limit)
+
+    @property
+    def must_run_statements(self) -> bool:
+        """Whether a statement may have an effect that only SQLite can tell, which rules out the insert fast path."""
+        return self._has_limits or self.callbacks.has_any
+
+    if sys.version_info >= (3, 12):
+
+        def setconfig(self, op: int, enable: bool = True, /) -> None:
+            is_free = any(op == getattr(sqlite3, f"SQLITE_DBCONFIG_{name}", None) for name in _FREE_OPTIONS)
+            with self.transaction.lock:
+                if self.getconfig(op) != bool(enable) and not is_free:
+                    raise NotReplicable(
+                        f"setconfig() cannot change option {op}, because replication depends on it. Remove the call, "
+                        "or use PRAGMA foreign_keys to switch foreign keys"
+                    )
+                self.transaction.has_own_settings = True
+                super().setconfig(op, enable)
+
+        @property
+        def autocommit(self) -> int:
+            return super().autocommit
+
+        @autocommit.setter
+        def autocommit(self, mode: int) -> None:
+            if mode != self.autocommit:
+                raise NotReplicable(
+                    f"autocommit cannot be set to {mode}, because the sqlite3 module would commit on this host only; "
+                    "use Django's transaction.set_autocommit() or atomic()"
+                )
+
+    # Access to the database without a statement
+
+    def backup(self, target: sqlite3.Connection, **keywords: Any) -> None:
+        if isinstance(target, Connection) and target is not self:
+            raise NotReplicable("backup() into the replicated database would change one host only; use `raft restore`")
+        with self.interceptor.reading_directly():
+            super().backup(target, **keywords)
+
+    def serialize(self, *, name: str = "main") -> bytes:
+        with self.interceptor.reading_directly():
+            return super().serialize(name=name)
+
+    def deserialize(self, data: Any, /, *, name: str = "main") -> None:
+        raise NotReplicable("deserialize() would detach the replicated database; use sqlite3.connect(':memory:')")
+
     def blobopen(self, *arguments: Any, readonly: bool = False, **keywords: Any) -> Any:
         if not readonly:
             raise NotReplicable("raftlog cannot capture writes through blobopen(); use readonly=True")
-        return super().blobopen(*arguments, readonly=True, **keywords)
+        with self.interceptor.reading_directly():
+            self.transaction.has_own_settings = True  # only closing the connection closes its blobs
+            self._blobs = self._blobs or weakref.WeakSet()
+            self._blobs.add(blob := super().blobopen(*arguments, readonly=True, **keywords))
+            return blob
+
+    def refuse_open_blob(self) -> None:
+        """Called before a write. An open blob pins a snapshot, in which the connection would not find its commit."""
+        for blob in self._blobs or ():
+            try:
+                blob.tell()
+            except sqlite3.ProgrammingError:  # it is closed
+                continue
+            raise NotReplicable("a connection cannot write while it has a blob from blobopen(); close the blob first")
+
+    # Closing
 
     def reset(self) -> None:
         """Close the application's cursors and undo its settings, so that idle_pool.py can reuse the connection."""
         for cursor in self.given_cursors():
             cursor.close()
         self.row_factory, self.text_factory = None, str
+        self.isolation_level, self.counted_changes = None, 0
+        if self.callbacks.authorizer is not None:
+            self.set_authorizer(None)
         self.set_progress_handler(None, 0)
         self.set_trace_callback(None)
 
     def close(self) -> None:
         with self.transaction.lock:
-            self.transaction.rollback()
-            self.transaction.close()
+            if not self._is_closed:
+                self.transaction.has_own_settings = True
+                self.transaction.rollback()
+                self.transaction.close()
 
     def close_files(self) -> None:
         """Close all cursors first, because SQLite keeps a connection's files open until its last statement ends."""
         for cursor in filter(None, map(call, self._own | self._given)):
             sqlite3.Cursor.close(cursor)  # without the lock, whose holder does not exist in a forked child
         self._own, self._given = set(), set()
+        self._is_closed = True
         super().close()

@@ -28,6 +28,15 @@ from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
+# The action and its first argument, as SQLite would pass them to an authorizer.
+_ACTIONS: Final = {
+    StatementKind.BEGIN: (sqlite3.SQLITE_TRANSACTION, "BEGIN"),
+    StatementKind.COMMIT: (sqlite3.SQLITE_TRANSACTION, "COMMIT"),
+    StatementKind.ROLLBACK: (sqlite3.SQLITE_TRANSACTION, "ROLLBACK"),
+    StatementKind.SAVEPOINT: (sqlite3.SQLITE_SAVEPOINT, "BEGIN"),
+    StatementKind.RELEASE: (sqlite3.SQLITE_SAVEPOINT, "RELEASE"),
+    StatementKind.ROLLBACK_TO: (sqlite3.SQLITE_SAVEPOINT, "ROLLBACK"),
+}
 
 
 class StatementInterceptor(ABC):
@@ -52,7 +61,16 @@ class StatementInterceptor(ABC):
         transaction, kind = self.transaction, info.kind
         if kind is StatementKind.OTHER:  # perhaps a PRAGMA
             sql = self._before_pragma(sql, info)
+        if kind in _ACTIONS and not transaction.connection.callbacks.announce(
+            sql, *_ACTIONS[kind], info.savepoint or None
+        ):
+            return
         if kind is StatementKind.MAINTENANCE:
+            if transaction.connection.callbacks.authorizer is not None:
+                raise NotReplicable(
+                    f"{info.word} runs on other connections, which this one's authorizer cannot control. "
+                    "Call set_authorizer(None) first"
+                )
             upkeep.run(transaction, self.alias, cursor, info, parameters, self._is_in_node())
         elif self.replays_next or kind is StatementKind.SCHEMA:
             self._schema(cursor, sql, parameters, info)
@@ -108,7 +126,7 @@ class StatementInterceptor(ABC):
                 self._write(cursor, rows, info, is_many=True)
             else:
                 transaction.authorizer.preparing = info
-                sqlite3.Cursor.executemany(cursor, sql, rows)
+                cursor.run_many(sql, rows)
 
     def _describe(self, sql: str) -> StatementInfo:
         try:
@@ -132,6 +150,17 @@ class StatementInterceptor(ABC):
             yield
         finally:
             read_set.locks = False
+
+    @contextmanager
+    def reading_directly(self) -> Iterator[None]:
+        """Wrap a method of the connection that reads the database without a statement. It may read any table."""
+        transaction = self.transaction
+        with transaction.lock:
+            transaction.connection.execute("SELECT 1 FROM main.sqlite_master LIMIT 0").fetchall()  # fresh, and resumed
+            with transaction.internal():
+                if transaction.state is not State.IDLE:
+                    transaction.read_set.add_all_tables()
+                yield
 
     def commit(self) -> None:
         self.transaction.commit()
@@ -170,8 +199,11 @@ class ProposingInterceptor(StatementInterceptor):
         needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
         if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
             transaction.before_statement(info)
+        if kind is StatementKind.WRITE or kind is StatementKind.SCHEMA:
+            transaction.connection.refuse_open_blob()
         if kind is StatementKind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
             cursor.inserted(keys)
+            transaction.connection.counted_changes += len(keys)
         else:
             super()._execute(cursor, sql, parameters, info)
 
@@ -205,7 +237,9 @@ class ProposingInterceptor(StatementInterceptor):
             self._writer.fail(failure, info)
         if transaction.state is not State.IDLE and info.kind is StatementKind.READ:
             transaction.read_set.add(info, parameters)
-        elif transaction.state is not State.IDLE:
+        elif info.kind is StatementKind.READ:
+            transaction.after_query_alone()
+        elif transaction.state is not State.IDLE or "defer_foreign_keys" in sql.lower():
             transaction.after_pragma()
 
     def _failure_of(self, cursor: GuardedCursor, sql: str, parameters: Any) -> sqlite3.Error | None:
@@ -228,6 +262,7 @@ class ProposingInterceptor(StatementInterceptor):
 
     def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
         self._writer.write(cursor, runs, info, is_many=is_many)
+        self.transaction.connection.counted_changes += self._writer.changed
 
     def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         transaction = self.transaction

@@ -51,7 +51,7 @@ from raftlog.client.waits import count_conflict
 from raftlog.client.write_lock import locked, lost
 from raftlog.conf import load_settings
 from raftlog.exceptions import WriteLockHeld
-from raftlog.state_machine.sqlite.config import guard_shadows
+from raftlog.state_machine.sqlite.config import guard_shadows, has_open_transaction
 from raftlog.state_machine.transactions import fragments
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
 from raftlog.state_machine.transactions.step_builder import StepBuilder
@@ -105,7 +105,7 @@ class Transaction(BaseTransaction):
         self.pausing = Pausing(self)
         self.row_locks = RowLocks(self)
         self.lock = ConnectionLock(self.pausing.raise_if_interrupted)
-        self.authorizer = Authorizer(self.lock)
+        self.authorizer = Authorizer(self.lock, connection.callbacks)
         self.capture = Capture(connection)
         self.additions = Additions(self.capture)
         self.applier = TransactionApplier(connection)
@@ -121,15 +121,15 @@ class Transaction(BaseTransaction):
         self.unchecked: set[str] | None = None
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
         self._locked_at_once = False
-        # Whether the transaction has set PRAGMA defer_foreign_keys, which SQLite resets at each ROLLBACK.
+        # Whether PRAGMA defer_foreign_keys is set for this transaction or the next. Each ROLLBACK resets SQLite's.
         self._defers_foreign_keys = False
         # Whether an entry has been proposed since _run_alone() began.
         self._has_proposed = False
         # Whether this is the node's own connection. DatabaseWrapper sets it.
         self.belongs_to_node = False
-        # Whether the application may have set a PRAGMA since DatabaseWrapper.connect().
+        # Whether the application may have set a PRAGMA, a function or the like since DatabaseWrapper.connect().
         self.has_own_settings = True
-        connection.set_authorizer(self.authorizer)
+        sqlite3.Connection.set_authorizer(connection, self.authorizer)
         guard_shadows(connection)
 
     # raftlog's own statements
@@ -179,6 +179,8 @@ class Transaction(BaseTransaction):
         self.wait_until_fresh()
         self.file.check()
         self.execute_internally("BEGIN")
+        if self._defers_foreign_keys:
+            self.execute_internally("PRAGMA defer_foreign_keys = ON")
         self.state = State.OPEN
         self.savepoints.recreate()
 
@@ -202,6 +204,10 @@ class Transaction(BaseTransaction):
     def after_pragma(self) -> None:
         with self.internal():
             [(self._defers_foreign_keys,)] = self.cursor.execute("PRAGMA defer_foreign_keys").fetchall()
+
+    def after_query_alone(self) -> None:
+        """A query in autocommit mode is a transaction, at whose end SQLite resets PRAGMA defer_foreign_keys."""
+        self._defers_foreign_keys = False
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
         """Return primary keys for rows that the ORM is about to insert, or None to let SQLite assign them.
@@ -304,7 +310,7 @@ class Transaction(BaseTransaction):
             seen, cluster_id = 0, ""
             if has_read and self.database.tables_exist():
                 seen, cluster_id = self.applier.applied_index, self.database.cluster_id()
-            if self.connection.in_transaction:
+            if has_open_transaction(self.connection):
                 self.cursor.execute("ROLLBACK")
             if not self.database.tables_exist():
                 self.applier.make_tables()
@@ -448,7 +454,10 @@ class Transaction(BaseTransaction):
     # Commit and rollback
 
     def commit(self) -> None:
-        """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied."""
+        """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied.
+
+        As in SQLite, the transaction stays open if its rows violate a deferred foreign key.
+        """
         with self.lock, self.committing():
             try:
                 if self.state is not State.IDLE:
@@ -459,12 +468,25 @@ class Transaction(BaseTransaction):
             if self.state is State.DEAD:
                 self._end_dead()
             elif self.state is not State.WRITING:
-                if self.connection.in_transaction:
+                if has_open_transaction(self.connection):
                     self.execute_internally("COMMIT /* raftlog */")
                 self._reset()
             else:
                 self.read_ahead()
+                self._check_foreign_keys()
                 self._commit_changes()
+
+    def _check_foreign_keys(self) -> None:
+        with self.internal():
+            try:
+                if has_open_transaction(self.connection) and self.database.pragma("foreign_keys"):
+                    self.capture.check_foreign_keys()
+            except IntegrityError:
+                self.read_set.add_all_tables()  # the transaction has learned that a row is missing, and may continue
+                raise
+            except BaseException:
+                self._abandon()
+                raise
 
     def commit_locally(self) -> None:
         """Commit a writing transaction to this host's database. Only the ApplyingInterceptor may do that."""
@@ -485,8 +507,10 @@ class Transaction(BaseTransaction):
             self._abandon()
 
     def _collect(self) -> WriteSet | None:
-        """Return the write set, or None if nothing changed. Raises if the transaction itself violates a constraint."""
+        """Return the write set, or None if nothing changed."""
         self.file.check()
+        if not has_open_transaction(self.connection):
+            raise NotReplicable("the transaction was ended by a cursor that is not Django's; use rollback()")
         with self.internal():
             sink = self.capture.sink
             builder = StepBuilder(sink.table_schemas)
@@ -494,8 +518,6 @@ class Transaction(BaseTransaction):
             if not builder.changes_anything:
                 return None
             enforced = self.database.pragma("foreign_keys")
-            if enforced:
-                self.capture.check_foreign_keys()
             allocated, counted = self.keys.origins(builder)
             self.read_set.add_tables(counted)
             reads = self.read_set.resolve(targets_only=self.snapshot_isolation)
@@ -568,14 +590,14 @@ class Transaction(BaseTransaction):
         """Roll back the changes in this host's database. A write set that was collected is unaffected."""
         with self.internal():
             self.pausing.end_watch()
-            if self.connection.in_transaction:
+            if has_open_transaction(self.connection):
                 self.cursor.execute("ROLLBACK")
             self.capture.sink.clear()
             self.capture.rolled_back()
 
     def _abandon(self) -> None:
         try:
-            if self.state is State.WRITING or self.connection.in_transaction:
+            if self.state is State.WRITING or has_open_transaction(self.connection):
                 self._roll_back_locally()
         finally:
             self.write_lock.release()
@@ -601,7 +623,6 @@ class Transaction(BaseTransaction):
         """Prepare the connection for reuse by any thread after Django has closed it (see idle_pool.py)."""
         with self.lock:
             self._abandon()
-            self.manual = False
             self.connection.reset()
 
     def close(self) -> None:

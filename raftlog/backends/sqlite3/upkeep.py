@@ -27,6 +27,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, staleness
+from raftlog.state_machine.sqlite.config import has_open_transaction
 from raftlog.state_machine.tokens import sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 from raftlog.state_machine.transactions.write_set import Statistics
@@ -136,14 +137,14 @@ def _dry_run(transaction: Transaction, statements: Sequence[str], deadline: floa
     """Return the statistics that the statements would leave."""
     connection, cursor = transaction.connection, transaction.cursor
     cursor.execute("BEGIN IMMEDIATE")
-    connection.set_progress_handler(lambda: clock.monotonic() > deadline, CHECK_STEPS)
+    sqlite3.Connection.set_progress_handler(connection, lambda: clock.monotonic() > deadline, CHECK_STEPS)
     try:
         for sql in statements:
             cursor.execute(sql)
         return read_statistics(cursor)
     finally:
-        connection.set_progress_handler(None, 0)
-        if connection.in_transaction:
+        connection.set_progress_handler(connection.callbacks.progress, connection.callbacks.progress_steps)
+        if has_open_transaction(connection):
             cursor.execute("ROLLBACK")
 
 

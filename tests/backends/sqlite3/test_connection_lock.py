@@ -34,7 +34,7 @@ def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
             return local.authorizer(*action)
 
         host.connection.connection.create_function("row", 0, lambda: held.append(is_used_by_this_thread(local)))
-        host.connection.connection.set_authorizer(authorize)
+        sqlite3.Connection.set_authorizer(host.connection.connection, authorize)
 
         def draw_key():
             with Effects(), transaction.atomic(host.name):

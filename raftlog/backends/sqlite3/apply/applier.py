@@ -17,6 +17,7 @@ import msgspec
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.state_machine.failures import describe_refusal, is_refusal
+from raftlog.state_machine.sqlite.config import has_open_transaction
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.applier import BaseApplier
@@ -72,7 +73,7 @@ class TransactionApplier(BaseApplier):
             yield
             self.cursor.execute("COMMIT /* raftlog */")
         except BaseException:
-            if self.connection.in_transaction:
+            if has_open_transaction(self.connection):
                 self.cursor.execute("ROLLBACK")
             raise
 

@@ -29,6 +29,7 @@ class References:
         self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
         self._dangled = 0  # how many of them the last drop_valid() has left
         self._may_be_renamed = False  # whether a schema statement has run
+        self._tables: list[str] = []  # those before the last such statement, if a reference dangled then
 
     def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
@@ -69,6 +70,7 @@ class References:
         """Discard the references that are valid, because the next schema statement may rename their tables."""
         self._keep_dangling()
         self._may_be_renamed = True
+        self._tables = self._schema.table_names() if self._suspects else []
 
     def _keep_dangling(self) -> None:
         self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
@@ -76,12 +78,15 @@ class References:
     def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
         if self._may_be_renamed:
             tables = {name.lower() for name in self._schema.table_names()}
-            if not {key.parent.lower(), key.table.lower()} <= tables:
-                return True  # the table was renamed or dropped while the reference dangled
-        cursor = self._cursor
-        return not has_row(cursor, key.parent, key.parent_columns, values) and has_row(
-            cursor, key.table, key.columns, values
-        )
+            if key.table.lower() not in tables:  # the reference still dangles if its table was only renamed
+                return any(other.table not in self._tables for other in self._schema.referring_to(key.parent))
+            if key.parent.lower() not in tables:
+                return True
+            if key not in self._schema.foreign_keys(key.table):
+                return False  # a column was renamed. SQLite checks the entry too, when it commits
+        if has_row(self._cursor, key.parent, key.parent_columns, values):
+            return False
+        return bool(self._cursor.execute(self._schema.orphan_query(key), values).fetchall())
 
 
 def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:

@@ -124,7 +124,7 @@ class FastInsert:
         transaction = self._transaction
         if transaction.cluster.is_requested or not transaction.in_autocommit:
             return False
-        if has_large_values(parameters):
+        if has_large_values(parameters) or transaction.connection.must_run_statements:
             return False
         transaction.read_ahead()  # an open result would hide the changes from the next query
         with transaction.internal():

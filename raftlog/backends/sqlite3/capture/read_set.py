@@ -166,6 +166,9 @@ class ReadSet:
         for reads in (self._reads, self._targets):
             reads.tables |= tables
 
+    def add_all_tables(self) -> None:
+        self.add_tables(self._replicated({EVERYTHING}))
+
     def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]) -> None:
         """Record the reads implied by changes that are being rolled back to a savepoint.
 

@@ -14,19 +14,19 @@ class Savepoints:
 
     def __init__(self, execute: Callable[[str], None]) -> None:
         self._execute = execute
-        self.open: list[tuple[str, int]] = []  # each name, with the number of changes captured before it
+        self.open: list[tuple[str, int]] = []  # each name in lower case, with the number of changes captured before it
 
     def check(self, kind: StatementKind, name: str) -> None:
         """Raise SQLite's own error if a RELEASE or ROLLBACK TO names an unknown savepoint."""
-        if kind is not StatementKind.SAVEPOINT and name not in dict(self.open):
+        if kind is not StatementKind.SAVEPOINT and name.lower() not in dict(self.open):
             raise sqlite3.OperationalError(f"no such savepoint: {name}")
 
     def record(self, kind: StatementKind, name: str, change_count: int) -> int:
         """Record a SAVEPOINT, RELEASE or ROLLBACK TO. Returns the number of changes before that savepoint."""
         if kind is StatementKind.SAVEPOINT:
-            self.open.append((name, change_count))
+            self.open.append((name.lower(), change_count))
             return change_count
-        position = max(position for position, (known, _) in enumerate(self.open) if known == name)
+        position = max(position for position, (known, _) in enumerate(self.open) if known == name.lower())
         _, change_count = self.open[position]
         del self.open[position if kind is StatementKind.RELEASE else position + 1 :]
         return change_count

@@ -7,7 +7,7 @@ transaction created.
 
 This relies on three properties of SQLite. Without recursive_triggers, no trigger sees the rows that REPLACE deletes
 (replaced.py). A function takes at most 127 arguments, so a wide row arrives in parts. An AFTER trigger sees values as
-they are stored.
+they are stored, except for some parent keys (converted.py).
 """
 
 from __future__ import annotations
@@ -22,11 +22,12 @@ from django.db.utils import IntegrityError, OperationalError
 
 from raftlog.backends.sqlite3.apply.references import References
 from raftlog.backends.sqlite3.capture.changes import Changes
+from raftlog.backends.sqlite3.capture.converted import preserving_triggers
 from raftlog.backends.sqlite3.capture.replaced import in_parts, replacing_triggers
 from raftlog.client.exceptions import NotReplicable
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable, quoted
-from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same
+from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same, row_hash
 
 _ON_INSERT, _ON_UPDATE, _ON_DELETE = "raftlog_i", "raftlog_u", "raftlog_d"
 _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"
@@ -89,6 +90,7 @@ class RowSink:
 
     def clear(self, *, enabled: bool = False) -> None:
         self.changes = Changes()  # in order, without those that were undone
+        self.statements: list[int] = []  # the positions of the schema statements in `changes`
         # Whether changed rows are recorded, which is the case while a transaction is writing.
         self.enabled = enabled
         # An error raised inside a trigger. SQLite replaces it with its own, so Writer.fail() re-raises it.
@@ -99,6 +101,8 @@ class RowSink:
         self._met: dict[int, list[tuple[Any, ...]]] = {}
         # Trigger number -> the watched columns that the next update sets.
         self._assigned: dict[int, set[int]] = {}
+        # Trigger number -> position in a change's values -> a number -> the value that SQLite may convert to it.
+        self._preserved: dict[int, dict[int, dict[Any, Any]]] = {}
         # References that a replayed statement has left dangling, at least for a moment.
         self.suspects: set[tuple[ForeignKey, tuple[Any, ...]]] = set()
 
@@ -108,6 +112,8 @@ class RowSink:
         if self._parts:
             values = self._parts + values
             self._parts = ()
+        if table in self._preserved:
+            values = self._restore(self._preserved[table], values)
         if operation == UPDATE and table in self._assigned:
             values = Assigned(values)
             values.columns = self._assigned.pop(table)
@@ -126,6 +132,14 @@ class RowSink:
 
     def on_part(self, *values: Any) -> None:
         self._parts += values
+
+    def on_preserve(self, table: int, position: int, number: Any, value: Any) -> None:
+        if self.enabled:
+            self._preserved.setdefault(table, {}).setdefault(position, {})[number] = value
+
+    @staticmethod
+    def _restore(preserved: dict[int, dict[Any, Any]], values: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple(preserved.get(position, {}).pop(value, value) for position, value in enumerate(values))
 
     def on_sets(self, table: int, position: int) -> None:
         if self.enabled:
@@ -160,9 +174,11 @@ class RowSink:
     def cut(self, length: int) -> None:
         """Discard all but the first `length` changes, because SQLite has undone the rest."""
         self.changes.cut(length)
+        self.statements = [position for position in self.statements if position < length]
         self._parts = ()
         self._met.clear()
         self._assigned.clear()
+        self._preserved.clear()
 
 
 class Capture:
@@ -182,11 +198,13 @@ class Capture:
         # Whether triggers have been created or dropped since the last rolled_back() or committed().
         self._dirty = False
         self._version = -1  # the schema_version that the triggers were created for
-        connection.create_function("raftlog_capture", -1, self.sink.on_row)
-        connection.create_function("raftlog_part", -1, self.sink.on_part)
-        connection.create_function("raftlog_writing", 1, self.sink.on_writing)
-        connection.create_function("raftlog_sets", 2, self.sink.on_sets)
-        connection.create_function("raftlog_met", -1, self.sink.on_met)
+        create_function = sqlite3.Connection.create_function  # raftlog's subclass refuses these names
+        create_function(connection, "raftlog_capture", -1, self.sink.on_row)
+        create_function(connection, "raftlog_part", -1, self.sink.on_part)
+        create_function(connection, "raftlog_writing", 1, self.sink.on_writing)
+        create_function(connection, "raftlog_sets", 2, self.sink.on_sets)
+        create_function(connection, "raftlog_met", -1, self.sink.on_met)
+        create_function(connection, "raftlog_preserve", 4, self.sink.on_preserve)
         self._is_recursive: bool | None = None  # the last value set for PRAGMA recursive_triggers
         # Whether install() also creates the triggers from replaced.py.
         self.sees_replaced = False
@@ -195,8 +213,10 @@ class Capture:
 
     def check_foreign_keys(self) -> None:
         """Check deferred foreign keys, which SQLite would check only on COMMIT (rule: apply results)."""
-        check = References(self._cursor, self.schema)
-        for table_schema, old, new in changed_rows(self.sink.changes, self.sink.table_schemas):
+        check, changes = References(self._cursor, self.schema), self.sink.changes
+        # Rows from before a schema statement may be in tables that it has dropped. The dry run checks those.
+        since_statement = changes.between(max(self.sink.statements, default=0), len(changes))
+        for table_schema, old, new in changed_rows(since_statement, self.sink.table_schemas):
             if not table_schema.foreign_keys and not self.schema.referring_to(table_schema.name):
                 continue
             changed = [at for at in range(len(old)) if not is_same(old[at], new[at])] if old and new else None
@@ -210,6 +230,22 @@ class Capture:
         if reason := check.dangling():
             raise IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
 
+    def has_kept(self, start: int) -> bool:
+        """Return whether a failed statement, whose changes begin at `start`, has left any of them.
+
+        A trigger's RAISE(FAIL) or OR FAIL does that, with the same error as ABORT, so the rows have to tell.
+        """
+        if self._cursor.execute("SELECT changes()").fetchall() != [(0,)]:
+            return True
+        sink, seen = self.sink, set()
+        for table, old, new in changed_rows(sink.changes.between(start, len(sink.changes)), sink.table_schemas):
+            for image, before in ((old, [old]), (new, [])):
+                if image is not None and (row := (table.name, table.key_of(image))) not in seen:
+                    seen.add(row)
+                    if row_hash(self._cursor.execute(table.select_by_key(), row[1]).fetchall()) != row_hash(before):
+                        return True
+        return False
+
     def install(self, table: str) -> None:
         """Create a table's triggers. Raises UnsupportedTable or KeyError."""
         if self.schema.is_view(table):  # its INSTEAD OF triggers change rows of tables, which are captured
@@ -219,7 +255,8 @@ class Capture:
         table_schema = self.schema.table(table)
         number = next(self._numbers)
         replacing = replacing_triggers(self.schema, number, table_schema) if self.sees_replaced else ()
-        for statement in [*trigger_statements(number, table_schema), *replacing]:
+        preserving = preserving_triggers(self.schema, number, table_schema)
+        for statement in [*trigger_statements(number, table_schema), *replacing, *preserving]:
             self._cursor.execute(statement)
         self.sink.table_schemas[number] = table_schema
         self.installed[table] = number

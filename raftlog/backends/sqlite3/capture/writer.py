@@ -3,14 +3,16 @@
 The row changes of INSERT, UPDATE and DELETE are captured. Schema statements and large statements are recorded as SQL,
 which every host runs.
 
-Rules: order of changes, schema entries, large statements, additions.
+Rules: order of changes, captured or refused, schema entries, large statements, additions.
 """
 
 from __future__ import annotations
 
 import sqlite3
+from collections import Counter
 from collections.abc import Callable, Iterator
-from typing import Any, NoReturn
+from contextlib import contextmanager, nullcontext
+from typing import Any, Final, NoReturn
 
 from django.db.utils import OperationalError
 from msgspec.structs import replace
@@ -27,9 +29,18 @@ from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
+from raftlog.state_machine.sqlite.config import has_open_transaction
 from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
-from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable
+from raftlog.state_machine.transactions.table_schema import OWN_TABLES, ForeignKey, UnsupportedTable
 from raftlog.state_machine.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
+
+_UNCAPTURED: Final = frozenset({"sqlite_sequence", *OWN_TABLES})
+
+
+def _irregular(counters: list[tuple[Any, Any]]) -> set[str]:
+    """Describe the rows of sqlite_sequence that SQLite itself would not have written."""
+    names = Counter(name for name, _ in counters)
+    return {repr(row) for row in counters if type(row[0]) is not str or type(row[1]) is not int or names[row[0]] > 1}
 
 
 class Writer:
@@ -38,6 +49,9 @@ class Writer:
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
         self._undone_to = 0  # how many captured changes remain if the running statement fails
+        self._counted = 0, 0  # how many changes raftlog had captured, and SQLite had counted, before that statement
+        self.changed = 0  # what the last statement adds to Connection.total_changes
+        self._has_kept = False  # whether the last statement has failed without undoing its changes
 
     def write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
         """Run the statement once for each set of parameters in `runs`. `is_many` is true for executemany()."""
@@ -58,11 +72,28 @@ class Writer:
 
         if is_alone:
             with transaction.row_locks.alone(info, runs):
-                transaction.alone(run, runs[0] if runs else ())
+                self._run_alone(run, runs[0] if runs else ())
             return
         if transaction.state is not State.WRITING:
             transaction.start_writing()
         run()
+
+    def _run_alone(self, run: Callable[[], None], parameters: Any) -> None:
+        """As SQLite does, commit the changes that a failed statement has kept, and then raise its error."""
+        failures: list[sqlite3.Error] = []
+
+        def attempt() -> None:
+            failures.clear()
+            try:
+                run()
+            except sqlite3.IntegrityError as error:
+                if not self._has_kept:
+                    raise
+                failures.append(error)
+
+        self._transaction.alone(attempt, parameters)
+        if failures:
+            raise failures[0]
 
     def _as_addition(self, parsed: additions.Parsed, parameters: Any, info: StatementInfo, start: int) -> bool:
         """Record the statement that has just run as an addition, if possible. Under the lock that gains nothing."""
@@ -89,8 +120,9 @@ class Writer:
             with transaction.internal():
                 transaction.capture.see_replaced()
         sink = transaction.capture.sink
-        self._undone_to = len(sink.changes)
+        self._undone_to, self._has_kept = len(sink.changes), False
         while True:
+            self._counted = len(sink.changes), transaction.connection.changes_in_sqlite
             sink.rows_left = large_statements.LARGE_ROWS if is_limited else -1
             authorizer.preparing, authorizer.may_write = info, True
             authorizer.captured, authorizer.virtual_tables = (
@@ -103,7 +135,7 @@ class Writer:
                 self._run_write(cursor, sql, self._one_by_one(info, sql, runs), info, is_many)
                 break
             except sqlite3.Error as error:
-                sink.cut(self._undone_to)
+                self._discard_undone(error, info)
                 if not authorizer.missing and not isinstance(sink.error, ManyRows):
                     self.fail(error, info)
             finally:
@@ -115,6 +147,15 @@ class Writer:
             self._install(authorizer.missing)
         if transaction.unchecked is not None:
             transaction.unchecked |= info.writes
+
+    def _discard_undone(self, error: sqlite3.Error, info: StatementInfo) -> None:
+        transaction, capture = self._transaction, self._transaction.capture
+        if isinstance(error, sqlite3.IntegrityError) and has_open_transaction(transaction.connection):
+            with transaction.internal():
+                self._has_kept = capture.schema.has_triggers() and capture.has_kept(self._undone_to)
+        capture.sink.cut(len(capture.sink.changes) if self._has_kept else self._undone_to)
+        if self._has_kept:
+            self._check_captured(info)
 
     def _replay_large(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> bool:
         """Run a statement that was stopped after many rows, and record it as SQL. False: it must be captured."""
@@ -132,6 +173,7 @@ class Writer:
                     return False
                 proof = run_proved(transaction.cursor, capture.schema, step, self._keys_at_risk(step))
                 cursor.replayed(proof.rows)
+                self.changed = proof.rows
         except sqlite3.Error as error:
             self.fail(error, info)
         capture.sink.suspects |= proof.dangling
@@ -159,18 +201,66 @@ class Writer:
                     raise NotReplicable(str(error)) from None
 
     def _run_write(self, cursor: GuardedCursor, sql: str, runs: Iterator[Any], info: StatementInfo, many: bool) -> None:
-        before = self._sequences() if info.sets_sequence else {}
-        if many:
-            sqlite3.Cursor.executemany(cursor, sql, runs)
-        else:
-            for parameters in runs:
-                cursor.run(sql, parameters)
-        if cursor.description is not None:  # the rows of RETURNING would be lost in the rollback
-            cursor.read_ahead()
-        after = self._sequences() if info.sets_sequence else {}
-        for table in sorted(before.keys() | after.keys()):
-            if before.get(table) != after.get(table):
-                self._transaction.capture.sink.changes.append(SequenceSet(table, after.get(table)))
+        if self._has_no_triggers(info):  # or a plain sqlite3.Cursor could find it prepared, and bypass the authorizer
+            sql += "\n/* raftlog */"
+        with self._recording_counters() if info.sets_sequence else nullcontext():
+            if many:
+                cursor.run_many(sql, runs)
+            else:
+                for parameters in runs:
+                    cursor.run(sql, parameters)
+            if cursor.description is not None:  # the rows of RETURNING would be lost in the rollback
+                cursor.read_ahead()
+            self._check_captured(info)
+
+    def _has_no_triggers(self, info: StatementInfo) -> bool:
+        return info.target in _UNCAPTURED or bool(self._transaction.capture.schema.virtual_tables.named(info.target))
+
+    @contextmanager
+    def _recording_counters(self) -> Iterator[None]:
+        """Wrap a statement that may change sqlite_sequence, on which SQLite allows no triggers."""
+        transaction = self._transaction
+        before, start = self._counters(), len(transaction.capture.sink.changes)
+        transaction.execute_internally("SAVEPOINT raftlog_counters")
+        try:
+            yield
+            after = self._counters()
+            if irregular := _irregular(after) - _irregular(before):
+                transaction.execute_internally("ROLLBACK TO raftlog_counters")
+                transaction.capture.sink.cut(start)
+                raise NotReplicable(
+                    f"sqlite_sequence cannot have the row {min(irregular)}, because all hosts allocate keys from it; "
+                    "keep at most one row for each table, with its name and an integer"
+                )
+        finally:
+            if has_open_transaction(transaction.connection):
+                transaction.execute_internally("RELEASE raftlog_counters")
+        old, new = ({name: value for name, value in rows if type(name) is str} for rows in (before, after))
+        for table in sorted(old.keys() | new.keys()):
+            if old.get(table) != new.get(table) or (table in old) != (table in new):
+                transaction.capture.sink.changes.append(SequenceSet(table, new.get(table)))
+
+    def _check_captured(self, info: StatementInfo) -> None:
+        """Abort the transaction if SQLite has counted more changed rows than were captured, whatever the cause."""
+        transaction = self._transaction
+        captured = len(transaction.capture.sink.changes) - self._counted[0]
+        changed = self.changed = transaction.connection.changes_in_sqlite - self._counted[1]
+        if captured >= changed or self._has_no_triggers(info):
+            return
+        with transaction.internal():
+            # A virtual table writes to its shadow tables during any statement, so only the statement's own rows count.
+            if transaction.capture.schema.virtual_tables.modules:
+                [(changed,)] = transaction.cursor.execute("SELECT changes()").fetchall()
+        if captured < changed:
+            transaction.has_own_settings = True  # so that the connection is not reused
+            transaction.die(
+                NotReplicable(
+                    f"a statement on {info.target} changed {changed} rows, but raftlog captured {captured}, so the "
+                    "transaction was rolled back. Close the connection, and look for code that replaces its "
+                    "authorizer, functions or temporary triggers"
+                )
+            )
+            transaction.raise_if_dead()
 
     def _one_by_one(self, info: StatementInfo, sql: str, runs: list[Any]) -> Iterator[Any]:
         """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
@@ -187,10 +277,11 @@ class Writer:
             for step in steps:
                 transaction.capture.sink.changes.append(step)
 
-    def _sequences(self) -> dict[str, int]:
-        transaction = self._transaction
-        with transaction.internal():
-            return dict(transaction.cursor.execute("SELECT name, seq FROM main.sqlite_sequence").fetchall())
+    def _counters(self) -> list[tuple[Any, Any]]:
+        run = self._transaction.cursor.execute
+        with self._transaction.internal():
+            exists = run("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
+            return list(run("SELECT name, seq FROM main.sqlite_sequence")) if exists else []
 
     def replay(
         self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo, undo: Callable[[Exception], None]
@@ -223,13 +314,14 @@ class Writer:
             filled = transaction.altering.after_statement(sql, parameters, info)
         if transaction.unchecked is not None:
             transaction.unchecked |= filled
+        transaction.capture.sink.statements.append(len(transaction.capture.sink.changes))
         transaction.capture.sink.changes.append(Statement(sql, list(parameters), settings))
 
     def fail(self, error: sqlite3.Error, info: StatementInfo) -> NoReturn:
         """Raise the appropriate error for a failed statement."""
         transaction = self._transaction
         transaction.pausing.raise_if_interrupted(error)
-        if transaction.state is State.WRITING and not transaction.connection.in_transaction:
+        if transaction.state is State.WRITING and not has_open_transaction(transaction.connection):
             # SQLite rolls back automatically after an interrupt, a full disk or an I/O error.
             transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Retry it"))
             raise error

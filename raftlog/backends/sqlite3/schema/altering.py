@@ -14,6 +14,7 @@ from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.sql.replayable import copies_only
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.state_machine.sqlite.config import has_open_transaction
 from raftlog.state_machine.transactions import altered
 from raftlog.state_machine.transactions.altered import KeptTable
 from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus
@@ -114,7 +115,7 @@ class Altering:
             if apply_result.kind is ApplyStatus.APPLIED:
                 write_set.altered = unread + [table.altered(applier.rows) for table in kept]
         finally:
-            if self._cursor.connection.in_transaction:
+            if has_open_transaction(self._cursor.connection):
                 self._cursor.execute("ROLLBACK")
             applier.versions.forget()
             applier.schema.forget()

@@ -1,8 +1,8 @@
 """The authorizer callback, which SQLite consults about each action of a statement that it prepares.
 
 It refuses statements that would commit rows on this host only, or produce different rows on each node, and it records
-the tables that a statement reads and writes. It is never removed or replaced, because that would expire every prepared
-statement. Rule: host's write lock.
+the tables that a statement reads and writes. It is never removed or replaced, and asks the application's own authorizer
+first. Rule: host's write lock.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
+from raftlog.backends.sqlite3.callbacks import Callbacks
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
@@ -27,9 +28,20 @@ _REFUSED_ACTIONS: Final = {
         "temporary triggers are lost in the local rollback on commit; move their logic into the application"
     ),
 }
+_AS_TEMPORARY: Final = {
+    sqlite3.SQLITE_CREATE_TABLE: sqlite3.SQLITE_CREATE_TEMP_TABLE,
+    sqlite3.SQLITE_CREATE_VTABLE: sqlite3.SQLITE_CREATE_TEMP_TABLE,
+    sqlite3.SQLITE_CREATE_VIEW: sqlite3.SQLITE_CREATE_TEMP_VIEW,
+    sqlite3.SQLITE_CREATE_TRIGGER: sqlite3.SQLITE_CREATE_TEMP_TRIGGER,
+    sqlite3.SQLITE_INSERT: sqlite3.SQLITE_CREATE_TEMP_TABLE,  # into its schema table, for `CREATE TRIGGER temp.name`
+}
 _REFUSED_TRIGGER: Final = (
     "triggers would fire again on every node, and this version of Python cannot disable them; use Python 3.12 "
     "or newer, or move their logic into the application"
+)
+_REFUSED_IGNORE: Final = (
+    "the connection's authorizer returned SQLITE_IGNORE for a part of a statement that writes, which other hosts may "
+    "run in full; return SQLITE_OK or SQLITE_DENY"
 )
 _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 
@@ -40,12 +52,12 @@ class Authorizer:
     As a reentrant context manager, it takes that lock and allows every action, for raftlog's own statements.
     """
 
-    def __init__(self, lock: ConnectionLock) -> None:
+    def __init__(self, lock: ConnectionLock, callbacks: Callbacks) -> None:
         # Keep only two methods, because the lock itself refers to the connection. RowSink explains why that matters.
         self._acquire, self._release = lock.acquire, lock.release
         # Triggers are allowed only if the state machine can stop them from firing a second time.
         self.allows_triggers = can_switch_triggers_off()
-        self._entered = 0  # how many `with` blocks are open
+        self._callbacks = callbacks
         # Whether the application's statement runs in a transaction that is ready to capture its rows.
         self.may_write = False
         # Whether statements may write to raftlog's own tables. ApplyPort sets it.
@@ -65,16 +77,30 @@ class Authorizer:
 
     def __enter__(self) -> None:
         self._acquire()
-        self._entered += 1
+        self._callbacks.depth += 1
 
     def __exit__(self, *_: object) -> None:
-        self._entered -= 1
+        self._callbacks.depth -= 1
         self._release()
 
     def __call__(
         self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
     ) -> int:
-        if self._entered:
+        if self._callbacks.authorizer is not None and not (inner or "").startswith(OWN_TRIGGER_PREFIX):
+            answer: int = self._callbacks.on_action(action, first, second, database, inner)
+            if answer == sqlite3.SQLITE_IGNORE and self.may_write:
+                self.refusal = _REFUSED_IGNORE
+                return sqlite3.SQLITE_DENY
+            if answer != sqlite3.SQLITE_OK:
+                if action == sqlite3.SQLITE_READ:  # without the column, the query still depends on the table's rows
+                    self._decide(action, first, second, database, inner)
+                return answer
+        return self._decide(action, first, second, database, inner)
+
+    def _decide(
+        self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
+    ) -> int:
+        if self._callbacks.depth:
             return sqlite3.SQLITE_OK
         info = self.preparing
         if info is not None:
@@ -88,6 +114,8 @@ class Authorizer:
             return sqlite3.SQLITE_OK
         if action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE):
             return sqlite3.SQLITE_OK
+        if database == "temp":  # SQLite reports `CREATE TABLE temp.name` as it does a permanent table
+            action = _AS_TEMPORARY.get(action, action)
         reason = self._refusal_of(action, first or "", second, info)
         if inner and first and info is not None and action in _ROW_ACTIONS:
             self._note_read_by(inner, first, info)

@@ -9,13 +9,13 @@ Rule: certification.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.statements import KINDS, StatementKind
-from raftlog.state_machine.tokens import Words, sqlite_tokens, without_comments
+from raftlog.state_machine.tokens import Token, Words, sqlite_tokens, without_comments
 
 _KINDS: Final = KINDS | {
     "SELECT": StatementKind.READ,
@@ -57,7 +57,7 @@ class StatementInfo:
     may_be_large: bool = False  # see large_statements.may_be_large()
     has_null: bool = False  # it contains NULL or DEFAULT
     joins: bool = False  # it is a query with a join or a subquery
-    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in lower case
+    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO
     has_references: bool = False  # it defines a foreign key
     asks_about_last_statement: bool = False  # it calls changes() or last_insert_rowid()
     vacuums: str = ""  # "INTO" for a VACUUM that makes a copy, and otherwise the word after VACUUM, such as "TEMP"
@@ -119,12 +119,19 @@ def describe(sql: str) -> StatementInfo:
         joins=kind is StatementKind.READ and (has_second_table or words.has(("JOIN",))),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
         sets_temp_store=word == "PRAGMA" and bool(re.search(r"(?is)temp_store.*[=(]", without_comments(sql, tokens))),
-        savepoint=next(each.text for each in reversed(tokens) if each.text != ";").lower() if names_savepoint else "",
+        savepoint=_last_name(sql, tokens) if names_savepoint else "",
         has_references=kind is not StatementKind.WRITE and words.has(("REFERENCES",)),
         asks_about_last_statement=bool(_ABOUT_LAST_STATEMENT.search(sql)),
         vacuums=("INTO" if words.has(("INTO",)) else words[1]) if word == "VACUUM" else "",
         optimize_mask=int(mask[1], 16 if "x" in mask[1].lower() else 10) if mask else DEFAULT_MASK,
     )
+
+
+def _last_name(sql: str, tokens: Sequence[Token]) -> str:
+    """Return the name that ends the statement, as it was written. The text of an unquoted token is in upper case."""
+    last = next(token for token in reversed(tokens) if token.text != ";")
+    written = sql[last.start : last.stop]
+    return written if written.upper() == last.text else last.text
 
 
 def _has_second_table(words: Words, verb: int) -> bool:

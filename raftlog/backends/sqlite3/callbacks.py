@@ -1,0 +1,65 @@
+"""The callbacks that an application sets on the raw connection: an authorizer, a trace callback, a progress handler.
+
+SQLite has one of each for a connection, and would call them for raftlog's own statements too. They are therefore kept
+here, and called only for the application's statements. Callers hold the connection's lock.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+
+class Callbacks:
+    """It must not refer to the connection. RowSink explains why."""
+
+    def __init__(self) -> None:
+        self.depth = 0  # how many blocks of raftlog's own statements are open. The Authorizer counts them
+        self._running_at = -1  # the depth at which the application's statement is running, or -1
+        self._traced = ""  # the last text that SQLite has reported for that statement
+        self.authorizer: Callable[..., Any] | None = None
+        self.trace: Callable[[str], object] | None = None
+        self.progress: Callable[[], Any] | None = None
+        self.progress_steps = 0
+
+    @property
+    def has_any(self) -> bool:
+        return self.authorizer is not None or self.trace is not None or self.progress is not None
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Wrap the call that passes a statement of the application to SQLite."""
+        before, self._running_at, self._traced = self._running_at, self.depth, ""
+        try:
+            yield
+        finally:
+            self._running_at = before
+
+    # Called by SQLite
+
+    def on_action(self, *action: Any) -> Any:
+        is_asked = self.authorizer is not None and self._running_at == self.depth
+        return self.authorizer(*action) if is_asked else sqlite3.SQLITE_OK  # type: ignore[misc]
+
+    def on_trace(self, sql: str) -> None:
+        """SQLite reports a statement again for each trigger that it fires, including those that capture its rows."""
+        if self.trace is not None and self._running_at == self.depth and sql != self._traced:
+            self._traced = sql
+            self.trace(sql)
+
+    def on_progress(self) -> Any:
+        is_the_applications = self.depth in (0, self._running_at)  # its rows are fetched after it has run
+        return self.progress() if self.progress is not None and is_the_applications else 0
+
+    # For the statements that raftlog carries out itself
+
+    def announce(self, sql: str, action: int, first: str | None, second: str | None = None) -> bool:
+        """Call the callbacks as SQLite would. Returns False if the statement is ignored. Raises if it is denied."""
+        answer = sqlite3.SQLITE_OK if self.authorizer is None else self.authorizer(action, first, second, None, None)
+        if answer not in (sqlite3.SQLITE_OK, sqlite3.SQLITE_IGNORE):
+            raise sqlite3.DatabaseError("not authorized")
+        if self.trace is not None:
+            self.trace(sql)
+        return bool(answer == sqlite3.SQLITE_OK)
