@@ -21,11 +21,11 @@ from pathlib import Path
 
 import psycopg
 
+from tests.debian_source import POSTGRESQL, fetch
 from tests.isolation.compare import judge
 from tests.isolation.expected import EXPECTED
 from tests.isolation.sides import Broken, Side
 from tests.isolation.specs import chosen, parse
-from tests.postgresql_source import fetch
 
 WORST_FIRST = ("broken", "hangs", "differs", "refused", "stale", "agrees", "no control")
 
@@ -73,7 +73,7 @@ def main():
     parser.add_argument("--seed", default="4")
     options = parser.parse_intermixed_args()
     with tempfile.TemporaryDirectory() as directory:
-        source = options.specs or fetch(Path(directory), "src/test/isolation/specs")
+        source = options.specs or fetch(Path(directory), POSTGRESQL, "src/test/isolation/specs")
         specs = [
             parse(path) for path in [source / f"{name}.spec" for name in options.names] or sorted(source.glob("*.spec"))
         ]

@@ -25,8 +25,8 @@ from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 
+from tests.debian_source import POSTGRESQL, fetch
 from tests.postgresql_server import PostgresqlServer
-from tests.postgresql_source import fetch
 from tests.regression.expected import is_expected
 from tests.regression.play import run_file
 from tests.regression.scripts import load
@@ -94,7 +94,7 @@ def main():
     parser.add_argument("--report", type=Path, help="a directory for all findings, as JSON (they quote the SQL)")
     options = parser.parse_intermixed_args()
     with tempfile.TemporaryDirectory() as directory:
-        source = options.sql or fetch(Path(directory), "src/test/regress/sql")
+        source = options.sql or fetch(Path(directory), POSTGRESQL, "src/test/regress/sql")
         scripts = {name: load(source, name) for name in options.names or FILES}
     with ThreadPoolExecutor() as pool:
         runs = list(pool.map(lambda role: run_role(role, scripts, options), [options.role] if options.role else ROLES))
