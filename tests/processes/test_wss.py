@@ -36,7 +36,9 @@ def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_p
         assert "Certificates: none expires." in cluster["b"].manage("raft", "status")
         metrics = cluster["b"].manage("raft", "metrics")
         for name in ("host", "authority"):
-            assert f'raftlog_certificate_expiry_timestamp_seconds{{certificate="{name}"}} 2.53402300799e+11' in metrics
+            # Releases of prometheus_client format the number differently.
+            series = f'raftlog_certificate_expiry_timestamp_seconds{{certificate="{name}"}} '
+            assert float(metrics.partition(series)[2].split()[0]) == 253_402_300_799
         assert any(row["reaches"] for row in report["members"])
         rotate_secret(cluster, members)
 
