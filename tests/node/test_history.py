@@ -1,6 +1,7 @@
 """A node remembers when it applied its newest entries, and the page "Log" shows that time."""
 
 from raftlog.admin.log import add_outcomes
+from raftlog.cluster.entries import ALL_VALUES
 from raftlog.node.history import History
 
 
@@ -13,7 +14,7 @@ def times_on_page(monkeypatch, first, last):
             history.note_applied(10 * second, [])
     monkeypatch.setattr("raftlog.admin.log.ask", lambda _, name, indices, timeout: history.applied_between(indices))
     entries = [{"index": index} for index in range(last, first - 1, -1)]
-    add_outcomes(None, entries)
+    add_outcomes(None, entries, ALL_VALUES)
     return {entry["index"]: entry["applied_at"].timestamp() for entry in entries if "applied_at" in entry}
 
 
