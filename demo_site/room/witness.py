@@ -19,7 +19,7 @@ from demo_site.room.held import WAITS, HeldChannel, Pace
 from raftlog import RaftlogError
 from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
-from raftlog.cluster.entries import describe
+from raftlog.cluster.entries import ALL_VALUES, describe
 from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.log import RaftLog
 from raftlog.exceptions import NotProposed
@@ -131,7 +131,7 @@ class Witness(threading.Thread):
             batch = newest_entries(state.raft.log, self._described)
         return [
             [entry["index"], entry["term"], entry.get("command", entry["kind"]), entry.get("arguments") or {}]
-            for entry in (describe(batch, lambda table, digest: None) if batch else ())
+            for entry in (describe(batch, lambda table, digest: None, ALL_VALUES) if batch else ())
         ]
 
 

@@ -10,7 +10,7 @@ import raftlog
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.client import propose
 from raftlog.client.session import ClientSession
-from raftlog.cluster.entries import describe
+from raftlog.cluster.entries import ALL_VALUES, describe
 from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
 from raftlog.models import IdempotencyKey
@@ -225,5 +225,5 @@ def test_the_log_shows_the_key():
         acknowledged_below=0,
         body=commands.take.encode({"name": "n", "quantity": 1}, 1000, KEY),
     )
-    (shown,) = describe(batch([payload], 7), lambda name: None)
+    (shown,) = describe(batch([payload], 7), lambda name: None, ALL_VALUES)
     assert (shown["command"], shown["idempotency_scope"], shown["idempotency_key"]) == ("warehouse.take", "", "k")
