@@ -394,7 +394,7 @@ def test_the_nodes_connections_write_although_the_projects_are_read_only(databas
     assert snapshots.make_durable(ALIAS) == 7
     module.vacuum(ALIAS, lambda done, total: None)
     adopt._drop_own_tables(ALIAS)
-    adopt._migrate_own_app(ALIAS)
+    adopt._migrate_own_apps(ALIAS)
     assert empty._drop_everything(ALIAS, tmp_path / "dump")
 
 
