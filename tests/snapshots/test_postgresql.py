@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import threading
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
@@ -190,29 +191,34 @@ def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     machine.close()
 
 
-def test_a_transaction_in_the_way_of_a_snapshot_is_cancelled_and_told_of_a_conflict(database, tmp_path):
-    stand_at(database, 7)
-    snapshot_of(tmp_path / "snapshot")
-    installing = threading.Thread(target=installed, args=(tmp_path / "snapshot",))
+def test_a_transaction_in_the_way_of_a_snapshot_is_cancelled_and_told_of_a_conflict(django_db_blocker, tmp_path):
+    """This needs a primary, because its closed gate is what tells this from an administrator's termination."""
+    services.program("pg_dump")
+    with django_db_blocker.unblock(), closing(postgresql.Cluster(1, postgresql.SCHEMA)) as cluster:
+        host, path = cluster.primary, tmp_path / "snapshot"
+        host.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
+        host.replica.connection.execute("UPDATE raftlog_appliedindex SET applied_term = 1, cluster_id = %s", [CLUSTER])
+        snapshots.make_snapshot(host.alias, path, lambda index, term: LogBase(index=index, term=term))
+        installing = threading.Thread(target=installed, args=(path, host.alias))
 
-    def read_and_wait():
-        with transaction.atomic(using=ALIAS):
-            assert names(database) == ["first"]
-            installing.start()
-            installing.join(60)
-            database.run("UPDATE parent SET rank = 2")
+        def read_and_wait():
+            with transaction.atomic(using=host.alias):
+                assert names(host) == ["first"]
+                installing.start()
+                installing.join(60)
+                host.run("UPDATE parent SET rank = 2")
 
-    with pytest.raises(TransactionConflict):
-        read_and_wait()
-    assert not installing.is_alive()
-    assert names(database) == ["first"]
+        with pytest.raises(TransactionConflict):
+            read_and_wait()
+        assert not installing.is_alive()
+        assert names(host) == ["first"]
 
 
-def installed(path):
+def installed(path, alias=ALIAS):
     try:
-        snapshots.install_snapshot(ALIAS, path)
+        snapshots.install_snapshot(alias, path)
     finally:
-        connections[ALIAS].close()
+        connections[alias].close()
 
 
 def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monkeypatch):

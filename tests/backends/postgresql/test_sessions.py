@@ -367,7 +367,9 @@ def test_psycopg_cancels_the_session_that_runs_the_query(cluster, follower, meth
 
 
 @pytest.mark.parametrize("before", ["", LOCK])
-def test_ctrl_c_cancels_the_query_and_leaves_the_connection_usable(cluster, follower, before):
+def test_ctrl_c_cancels_the_query_and_leaves_the_connection_usable(cluster, follower, before, request):
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job would ignore it
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, handler))
     follower.run("SET statement_timeout = '20s'")
     follower.run(before)
     main = threading.get_ident()

@@ -41,7 +41,7 @@ def test_a_role_that_may_not_cancel_tries_again(caplog):
 
 def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_long(monkeypatch):
     connection, now = MagicMock(), [0.0]
-    connection.execute.return_value.fetchall.return_value = [(7, "shop", "idle in transaction", "SELECT 1", None)]
+    connection.execute.return_value.fetchall.return_value = [(7, "shop", "idle in transaction", None)]
     monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
     unblocker = Unblocker(connection)
 
