@@ -84,8 +84,8 @@ def flood(address):
 
 @pytest.mark.parametrize("target", ["leader", "follower"])
 def test_under_a_flood_a_node_grows_by_at_most_50_mb_a_member_rejoins_and_no_election_occurs(tmp_path, target):
-    # The test's clients and other tests compete with the nodes for two cores.
-    options = {"ELECTION_TIMEOUT": float(os.environ.get("RAFTLOG_FLOOD_ELECTION_TIMEOUT", "1.5"))}
+    # The test's clients and other tests compete with the nodes for two cores. On an idle machine, try 0.5.
+    options = {"ELECTION_TIMEOUT": float(os.environ.get("FLOOD_ELECTION_TIMEOUT", "1.5"))}
     with HostCluster(3, tmp_path, settings_module="tests.processes.public_site", options=options) as cluster:
         cluster.begin()
         leader, (follower, restarted) = cluster.leader, cluster.followers
