@@ -146,7 +146,7 @@ def test_a_mutated_entry_gets_a_result_or_is_left_to_a_newer_release(database, a
     rng, bodies, stops = random.Random(FIRST_SEED), list(valid_bodies(database)), {}
     for _ in range(count):
         kind, body = rng.choice(bodies)
-        # A later base spares the entry a conflict, which would end it early.
+        # With a later base, the entry has no conflict, which would end it early.
         if isinstance(body, WriteSet):
             body = msgspec.structs.replace(body, base=applied.machine.last_applied - rng.choice([0, 0, 0, 2]))
         payload = applied.payload(kind, mutated(body, rng))

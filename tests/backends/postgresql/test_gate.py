@@ -28,7 +28,7 @@ def cluster(django_db_blocker):
 
 
 @pytest.fixture
-def stranger(cluster):
+def other_session(cluster):
     with connect(cluster.primary.connection.settings_dict) as raw:
         yield raw
 
@@ -43,10 +43,10 @@ def stranger(cluster):
     ],
     ids=["advisory lock", "gate", "prepared"],
 )
-def test_the_old_primary_follows_although_it_cannot_end_a_session(cluster, stranger, caplog, sql):
+def test_the_old_primary_follows_although_it_cannot_end_a_session(cluster, other_session, caplog, sql):
     old, new = cluster.hosts
     old.run("SELECT FROM plain FOR UPDATE")  # so that this process remembers the old primary
-    stranger.execute(sql)
+    other_session.execute(sql)
     cluster.elect(new)
     for host in cluster.hosts:
         host.run(WRITE)
@@ -77,11 +77,11 @@ def test_a_transaction_that_was_not_terminated_gets_no_advisory_lock(cluster):
     old.run("ROLLBACK")
 
 
-def test_a_gate_that_could_not_be_dropped_is_closed_and_is_dropped_later(cluster, stranger):
+def test_a_gate_that_could_not_be_dropped_is_closed_and_is_dropped_later(cluster, other_session):
     old, new = cluster.hosts
-    stranger.execute("BEGIN; LOCK raftlog.gate_1 IN ACCESS SHARE MODE")
+    other_session.execute("BEGIN; LOCK raftlog.gate_1 IN ACCESS SHARE MODE")
     cluster.elect(new)
     assert not Gate(old.replica.connection).is_open(1)
-    stranger.execute("ROLLBACK")
+    other_session.execute("ROLLBACK")
     cluster.elect(old)
-    assert stranger.execute("SELECT to_regclass('raftlog.gate_1')").fetchall() == [(None,)]
+    assert other_session.execute("SELECT to_regclass('raftlog.gate_1')").fetchall() == [(None,)]
