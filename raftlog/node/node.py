@@ -335,9 +335,7 @@ class Node:
         self.readiness = Readiness(settings, service)
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
         if isinstance(machine, DatabaseStateMachine):
-            service.state.proposals.check_entry = partial(
-                check_entry, vendor=vendor_of(self.settings), commands=registry
-            )
+            service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings), commands=registry)
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 

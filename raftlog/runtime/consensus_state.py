@@ -27,7 +27,7 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from math import inf
 from typing import TypeVar
 
-from raftlog.consensus.entries import KEY
+from raftlog.consensus.entries import KEY, client_header
 from raftlog.consensus.events import Event
 from raftlog.consensus.messages import RaftMessage
 from raftlog.consensus.raft import Raft, Ready
@@ -97,6 +97,8 @@ class ConsensusState(LogWriter):
         self.files = FileProgress(raft)
         self.coordinator = Coordinator(raft, wall_clock(), self.files.has)
         self.proposals = Proposals(raft, self.coordinator.locks, self._log_time, max_waiting_proposals)
+        # Raises InvalidEntry for a payload that must not be appended. node/node.py sets it before the threads start.
+        self.check_entry: Callable[[bytes], object] = client_header
         self.apply_pace = ApplyPace()
         self._hard_state_store = hard_state_store
         self._on_event = on_event
@@ -112,6 +114,8 @@ class ConsensusState(LogWriter):
         Monitor: takes it. Raises StorageFailed.
         """
         deferred: DeferredCalls = []
+        forwarded = [each for each in messages if isinstance(each, ports.ForwardProposals)]
+        malformed = [self.find_malformed(each.payloads) for each in forwarded]
         with self.monitor:
             self.reply_routes[peer] = reply
             now = self._wait_for_writer(messages)
@@ -119,7 +123,7 @@ class ConsensusState(LogWriter):
                 if isinstance(message, RaftMessage):
                     self.step(message, now)
                 elif isinstance(message, ports.ForwardProposals):
-                    deferred += self._route(self.proposals.propose_forwarded(message, now))
+                    deferred += self._route(self.proposals.propose_forwarded(message, now, malformed.pop(0)))
                 elif isinstance(message, CoordinatorRequest):
                     self.coordinator.receive_request(message, now)
             self.save_hard_state()
@@ -128,6 +132,19 @@ class ConsensusState(LogWriter):
                     self.written(work, self.write(work))
             deferred += self.process_ready(now)
         run(deferred)
+
+    def find_malformed(self, payloads: list[bytes]) -> dict[bytes, str]:
+        """Return the reason for each payload that must not be appended, by key (rule: malformed entries).
+
+        Monitor: must not be held, because decoding a large entry would delay heartbeats.
+        """
+        malformed = {}
+        for payload in payloads:
+            try:
+                self.check_entry(payload)
+            except InvalidEntry as error:
+                malformed[payload[KEY]] = str(error)
+        return malformed
 
     def handle_answers(self, peer: str, messages: Sequence[PeerMessage]) -> None:
         """Pass a peer's responses to the core. Monitor: takes it."""
@@ -169,7 +186,7 @@ class ConsensusState(LogWriter):
     # Callers
 
     def propose(self, proposals: list[ports.Proposal]) -> None:
-        """Submit proposals, each with a deadline instead of a timeout. Monitor: takes it."""
+        """Submit well-formed proposals, each with a deadline instead of a timeout. Monitor: takes it."""
         deferred: DeferredCalls = []
         with self.monitor:
             now = self.monitor.monotonic()

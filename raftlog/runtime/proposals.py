@@ -13,20 +13,19 @@ Monitor: held, in every method. Methods return the calls to run outside the moni
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from math import ceil, inf
 from typing import Final
 
 import msgspec
 
-from raftlog.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTION, client_header
+from raftlog.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTION
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.coordinator.lock_table import HOLD_LIMIT, LockTable
 from raftlog.exceptions import (
     CommandNotSupported,
-    InvalidEntry,
     LeaderBusy,
     NoLeader,
     NotLeader,
@@ -86,8 +85,6 @@ class Proposals:
         self._leader_busy = ""
         # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
         self.known_commands: KnownCommands | None = None
-        # Raises InvalidEntry for a payload that the leader must not append. node/node.py sets it once.
-        self.check_entry: Callable[[bytes], object] = client_header
         # Calls for proposals that were refused while they were placed. ConsensusState.process_ready() empties it.
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
@@ -101,6 +98,7 @@ class Proposals:
     def submit(self, proposals: Iterable[Proposal], now: float) -> DeferredCalls:
         """Accept proposals, each with a deadline instead of a timeout, and place them together.
 
+        The caller has checked that the payloads are well-formed (rule: malformed entries).
         Returns the calls for those that are rejected immediately. Every other payload gets one outcome later.
         """
         refused: DeferredCalls = []
@@ -132,12 +130,15 @@ class Proposals:
             self._waiting_until[deadline] = self._waiting_until.get(deadline, 0) + len(fresh)
         return fresh
 
-    def propose_forwarded(self, message: ForwardProposals, now: float) -> ForwardResponse | None:
+    def propose_forwarded(
+        self, message: ForwardProposals, now: float, malformed: Mapping[bytes, str] | None = None
+    ) -> ForwardResponse | None:
         """Append another node's proposals, if this server leads.
 
+        `malformed` has the reason for each of them that is not well-formed, by key.
         Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
         """
-        if unsupported := self._refusals(message.payloads):
+        if unsupported := malformed or self._unsupported(message.payloads):
             text = next(iter(unsupported.values()))
             return self._forward_response(message.sender, message.request_id, 0, "unsupported", unsupported, text)
         passing, held_back = self._partition(message.payloads)
@@ -148,16 +149,6 @@ class Proposals:
             return response
         self._locks.hold(held_back, message.sender, message.request_id, now)
         return None
-
-    def _refusals(self, payloads: list[bytes]) -> dict[bytes, str]:
-        """On the leader, map the key of each payload that must not be appended to the reason."""
-        invalid = {}
-        for payload in payloads if self._raft.role is Role.LEADER else ():
-            try:
-                self.check_entry(payload)
-            except InvalidEntry as error:
-                invalid[payload[KEY]] = str(error)
-        return invalid | self._unsupported([payload for payload in payloads if payload[KEY] not in invalid])
 
     def _end_refused(self, keys: list[bytes], text: str) -> DeferredCalls:
         commands = [key for key in keys if self.waiters[key].payload[0] == COMMAND]
@@ -425,7 +416,7 @@ class Proposals:
         keys = [key for key in keys if key in self.waiters]
         if not keys:
             return
-        if unsupported := self._refusals([self.waiters[key].payload for key in keys]):
+        if unsupported := self._unsupported([self.waiters[key].payload for key in keys]):
             for key, reason in unsupported.items():
                 if not self.waiters[key].placements:
                     self.refused += self._end_refused([key], reason)

@@ -16,13 +16,14 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Final
 
-from raftlog.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
+from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, HEADER_BYTES, KEY
 from raftlog.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.state import Role
 from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import (
+    CommandNotSupported,
     InvalidEntry,
     LogCompacted,
     LogTruncated,
@@ -357,6 +358,9 @@ class RaftServer:
                         "split the command into smaller ones"
                     )
                     refused.append(ports.not_proposed(payload[KEY], PayloadTooLarge, text))
+                elif malformed := self.state.find_malformed([payload]):  # this node may lead by the time it is placed
+                    error = CommandNotSupported if payload[0] == COMMAND else NotProposed
+                    refused.append(ports.not_proposed(payload[KEY], error, malformed[payload[KEY]]))
                 else:
                     taken.append(payload)
             if taken:

@@ -8,7 +8,7 @@ import pytest
 from raftlog.consensus.entries import CLIENT_KINDS
 from raftlog.consensus.state import Role
 from raftlog.coordinator.messages import ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.exceptions import DiskFull, NodeCannotApply, NodeUnavailable, StorageFailed
+from raftlog.exceptions import DiskFull, InvalidEntry, NodeCannotApply, NodeUnavailable, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.runtime import clock
 from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, UNKNOWN
@@ -318,3 +318,22 @@ def test_a_node_that_has_stopped_refuses_calls_at_once():
             server.read(60.0, print)
         assert server.claim_write_lock(WriteLockClaim(b"k" * 24, "", 60.0, 60.0)).status is ClaimStatus.STOPPING
         assert server.allocate_keys(KeyRequest("thing", 1, 0, 0), 60.0) is None
+
+
+@pytest.mark.parametrize(("origin", "checker"), [(0, 0), (1, 0), (1, 1)])
+def test_a_malformed_entry_is_refused_outside_the_monitor(origin, checker):
+    """Node 0 leads. It checks forwarded entries too, because the follower may run another release."""
+    with Cluster(3) as cluster:
+        nodes = [cluster.leader(), *cluster.followers()]
+        state, (good, bad) = cluster.servers[nodes[checker]].state, cluster.payloads(2)
+
+        def check_entry(payload):
+            assert state.monitor._owner != threading.get_ident()
+            if payload == bad:
+                raise InvalidEntry("it contradicts itself")
+
+        state.check_entry = check_entry
+        applied, refused = cluster.propose(nodes[origin], [good, bad])
+        assert (applied.status, refused.status) == (APPLIED, NOT_PROPOSED)
+        assert msgspec.msgpack.decode(refused.result) == ["CommandNotSupported", "it contradicts itself"]
+        assert client_entries(cluster.machines[nodes[origin]]) == [good]
