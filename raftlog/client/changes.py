@@ -11,6 +11,7 @@ import functools
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -20,10 +21,12 @@ from django.core.exceptions import ValidationError
 from django.db import connections, models
 from django.db.utils import Error as DjangoDatabaseError
 
+from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
 from raftlog.client.this_process import current_node
+from raftlog.client.waits import reporter
 from raftlog.conf import load_settings
-from raftlog.exceptions import ChangeFeedOff, InsideTransaction
+from raftlog.exceptions import ChangeFeedOff, InsideTransaction, NodeUnavailable
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock, staleness
 from raftlog.state_machine.metadata.changes import NAMES, Group, Stretch, read_feed
@@ -208,6 +211,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
                 "Read it outside atomic()"
             )
         self._has_read = True
+        _tell_node()
         try:
             with staleness.local_reads():  # the feed follows this host's database
                 stretch = read_feed(connection, _NEWEST if self.index is None else self.index, CHUNK)
@@ -305,6 +309,13 @@ def changes(
     if since is None and not _is_async():
         feed.begin()
     return feed
+
+
+def _tell_node() -> None:
+    """A node collects entries into batches unless it knows that a process waits for them. This does not block."""
+    with suppress(NodeUnavailable):
+        current_session()  # the reporter learns from the session's proposer how to reach the node
+    reporter.note_feed_read()
 
 
 def _is_async() -> bool:

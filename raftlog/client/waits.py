@@ -14,6 +14,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from math import inf
 from typing import Final, Self, TypeVar
 from weakref import WeakValueDictionary
 
@@ -73,6 +74,7 @@ class ProcessReport(msgspec.Struct):
     durations: dict[WaitEvent, list[float]]
     conflicts: dict[str, int]
     retries: dict[str, int]
+    has_read_feed: bool = False
 
 
 # The ID of a wait -> what it really waits for, and why.
@@ -174,6 +176,8 @@ class Reporter:
         self.retries: deque[str] = deque(maxlen=MAX_UNREPORTED)
         self._durations: deque[tuple[WaitEvent, float]] = deque(maxlen=MAX_UNREPORTED)
         self._ended: deque[Activity] = deque(maxlen=MAX_UNREPORTED // 64)  # the slow ones
+        self._has_read_feed = False
+        self._feed_report_at = -inf  # when the node must next hear of that
         self._running = threading.Lock()  # held while the thread exists
 
     def add(self, wait: Wait) -> Wait:
@@ -188,6 +192,11 @@ class Reporter:
         self.current.pop(wait.id, None)
         self.start()
 
+    def note_feed_read(self) -> None:
+        """Tell the node that this process reads the change feed, so that it applies each entry immediately."""
+        self._has_read_feed = True
+        self.start()
+
     def start(self) -> None:
         if self._running.locked() or not self.has_node() or forks.is_uwsgi_master():
             return
@@ -200,6 +209,8 @@ class Reporter:
         while self._has_news() and running is self._running:  # a greenlet continues in a forked child
             clock.sleep(REPORT_INTERVAL)
             is_urgent = any(each.seconds >= URGENT for each in self._waits())
+            if self._has_read_feed:
+                due = min(due, self._feed_report_at)
             if is_urgent or was_urgent or clock.monotonic() >= due:
                 self.report()
                 due = clock.monotonic() + ROUTINE_INTERVAL
@@ -209,7 +220,7 @@ class Reporter:
             self.start()
 
     def _has_news(self) -> bool:
-        return bool(self.current or self._durations or self.conflicts or self.retries)
+        return bool(self.current or self._durations or self.conflicts or self.retries or self._has_read_feed)
 
     def _waits(self) -> list[Wait]:
         return [each for ref in self.current.valuerefs() if (each := ref())]
@@ -221,8 +232,12 @@ class Reporter:
             durations.setdefault(event, []).append(seconds)
         slow = [each.as_activity() for each in self._waits() if each.seconds >= URGENT]
         conflicts, retries = Counter(_drain(self.conflicts)), Counter(_drain(self.retries))
-        if slow or durations or conflicts or retries:
-            report = ProcessReport(this_program(), [*slow, *_drain(self._ended)], durations, {**conflicts}, {**retries})
+        has_read_feed, self._has_read_feed = self._has_read_feed, False
+        if has_read_feed:
+            self._feed_report_at = clock.monotonic() + ROUTINE_INTERVAL
+        if slow or durations or conflicts or retries or has_read_feed:
+            activities = [*slow, *_drain(self._ended)]
+            report = ProcessReport(this_program(), activities, durations, {**conflicts}, {**retries}, has_read_feed)
             for wait_id, cause in self.send(report).items():
                 if (wait := self.current.get(wait_id)) is not None:
                     wait.cause = cause

@@ -11,7 +11,7 @@ import msgspec
 from django.db import Error, connections, transaction
 from msgspec.structs import replace
 
-from raftlog.client.waits import REPORT_INTERVAL, SLOW, Activity, Causes, ProcessReport, WaitEvent
+from raftlog.client.waits import REPORT_INTERVAL, ROUTINE_INTERVAL, SLOW, Activity, Causes, ProcessReport, WaitEvent
 from raftlog.cluster.activity import REQUEST, NodeActivity, ask_members
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
@@ -25,6 +25,7 @@ REPORT_TIMEOUT: Final = 0.5  # seconds
 NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
 COMMITTING: Final = "a transaction that is committing holds the lock"
 CURRENT_FOR: Final = 2.0  # seconds after a report in which its process is assumed to be still waiting
+FEED_READ_FOR: Final = 3 * ROUTINE_INTERVAL  # the same for a process that reads the change feed
 RECENT_FOR: Final = 900.0  # seconds for which a wait that is over is listed
 MAX_RECENT: Final = 100
 MAX_HOLDERS: Final = 3  # that a reason names
@@ -51,6 +52,9 @@ class ActivityMonitor(Component):
     def receive(self, arguments: dict[str, Any]) -> Causes:
         """Record a process's "report", and return the causes of its waits as far as they are known."""
         report, now = msgspec.convert(arguments["report"], ProcessReport, from_attributes=True), _unix_time()
+        if report.has_read_feed:
+            with self._service.state.monitor:
+                self._service.state.apply_pace.feed_is_read_until = clock.monotonic() + FEED_READ_FOR
         activities = [replace(each, node_id=self._node_id, began_at=now - each.seconds) for each in report.activities]
         current = [each for each in activities if not each.is_over]
         event, delay = self._delay() if activities else (None, "")

@@ -1,6 +1,7 @@
-"""Decide when to apply committed entries: immediately if a local caller is waiting, otherwise every 10 ms.
+"""Decide when to apply committed entries: immediately if a local caller is waiting, otherwise every 60 ms.
 
-Batching pays because a database transaction costs several times as much as an additional entry within it.
+Batching pays because a database transaction costs several times as much as an additional entry within it. A
+reader of the change feed counts as a waiting caller.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-WITHOUT_CALLERS: Final = 0.010  # seconds between two batches that no caller waits for
+WITHOUT_CALLERS: Final = 0.060  # seconds between two batches that no caller waits for
 LONG: Final = 1.0  # seconds after which a batch counts as long
 AFTER_LONG: Final = 10.0  # seconds that a node may need for the entries that have queued up behind a long batch
 
@@ -16,11 +17,12 @@ NOW: Final = -inf
 
 
 class ApplyPace:
-    """Monitor: held. Only the state machine thread changes the times, which are monotonic seconds."""
+    """Monitor: held. Times are monotonic seconds, and only the state machine thread changes those of batches."""
 
     def __init__(self) -> None:
         self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
         self.is_eager = False  # whether every entry is applied immediately, as if a caller were waiting
+        self.feed_is_read_until = -inf  # node/activity.py extends it while a process on this host reads the feed
         self.ended_at = -inf  # of the last batch
         self.began_at = inf  # of the batch that is being applied, if any
         self._long_ended_at = -inf
@@ -36,4 +38,6 @@ class ApplyPace:
 
     def due_at(self, count: int, *, is_awaited: bool) -> float:
         """When to apply the `count` entries that are committed."""
-        return NOW if is_awaited or self.is_eager or count >= self.max_entries else self.ended_at + WITHOUT_CALLERS
+        if is_awaited or self.is_eager or count >= self.max_entries or self.ended_at < self.feed_is_read_until:
+            return NOW
+        return self.ended_at + WITHOUT_CALLERS

@@ -86,3 +86,14 @@ def test_a_slow_statement_that_waits_for_nothing_is_not_logged(time, caplog):
     with Wait(WaitEvent.PRIMARY):
         time.now = 60.0
     assert not caplog.records
+
+
+def test_a_reader_of_the_change_feed_is_reported_at_once_and_then_at_the_routine_interval(time, monkeypatch):
+    reporter, reported = waits.reporter, []
+    monkeypatch.setattr(clock, "sleep", lambda seconds: setattr(time, "now", time.now + seconds))
+    reporter.send = lambda report: reported.append((time.now, report.has_read_feed)) or {}
+    for _ in range(3):
+        reporter.note_feed_read()
+        reporter._running.acquire()
+        reporter._run()
+    assert reported == [(0.25, True), (2.25, True), (4.25, True)]

@@ -2,8 +2,12 @@
 
 from unittest.mock import MagicMock
 
+import pytest
+
 from raftlog.client.waits import Activity, ProcessReport, WaitEvent
 from raftlog.node.activity import COMMITTING, ActivityMonitor
+from raftlog.runtime import clock
+from raftlog.runtime.apply_pace import NOW, ApplyPace
 
 HOLDER = "GET /write/ (node b) has held its transaction's locks for 4.0 s"
 
@@ -27,3 +31,13 @@ def test_the_holder_of_a_lock_is_still_named_once_it_commits():
 def test_a_holder_that_was_never_seen_is_described():
     assert cause_after(COMMITTING) == COMMITTING
     assert cause_after(COMMITTING, HOLDER) == HOLDER
+
+
+@pytest.mark.parametrize("has_read_feed", [False, True])
+def test_a_node_applies_entries_at_once_while_a_process_reads_the_change_feed(has_read_feed):
+    service = MagicMock()
+    pace = service.state.apply_pace = ApplyPace()
+    pace.max_entries, pace.ended_at = 256, clock.monotonic()
+    report = ProcessReport("shell", [], {}, {}, {}, has_read_feed)
+    ActivityMonitor(service, MagicMock(), "default").receive({"report": report})
+    assert (pace.due_at(1, is_awaited=False) == NOW) is has_read_feed

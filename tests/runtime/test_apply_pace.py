@@ -93,3 +93,11 @@ def test_a_read_at_an_index_does_not_wait_for_the_gathering(monkeypatch):
         read_index, reason = answered.get(timeout=20)
         assert not reason
         assert cluster.machines[follower].last_applied >= read_index >= index
+
+
+def test_entries_are_due_at_once_while_the_change_feed_is_read():
+    followed = pace()
+    followed.feed_is_read_until = ENDED + 1
+    assert followed.due_at(1, is_awaited=False) == NOW
+    followed.ended(ENDED + 2)
+    assert followed.due_at(1, is_awaited=False) == ENDED + 2 + WITHOUT_CALLERS

@@ -8,6 +8,7 @@ from django.db import IntegrityError, connection, models, transaction
 import raftlog
 from raftlog import Change, ChangedRow, FeedReset
 from raftlog.client.command import command
+from raftlog.client.waits import Reporter
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
 from raftlog.state_machine.metadata import changes as stored
 from tests.client.feed.models import Article, Page, Vote
@@ -175,3 +176,12 @@ def test_a_feed_that_is_switched_off_is_refused(node, settings):
     settings.RAFTLOG = {**getattr(settings, "RAFTLOG", {}), "CHANGE_FEED_ENTRIES": 0}
     with pytest.raises(ChangeFeedOff, match="CHANGE_FEED_ENTRIES"):
         raftlog.changes()
+
+
+def test_the_node_is_told_that_the_feed_is_being_read(node, monkeypatch):
+    reports, reporter = [], Reporter()
+    reporter.send = lambda report: reports.append(report) or {}
+    monkeypatch.setattr("raftlog.client.changes.reporter", reporter)
+    changes_after(0)
+    reporter.report()
+    assert [each.has_read_feed for each in reports] == [True]
