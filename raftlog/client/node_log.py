@@ -15,6 +15,7 @@ from raftlog.client.exceptions import (
     TransactionOutcomeUnknown,
     TransactionTooLarge,
 )
+from raftlog.client.primary_rounds import confirm_primary
 from raftlog.client.read_rounds import confirm, current_rounds
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import InlineLog, TransactionLog
@@ -138,6 +139,9 @@ class NodeLog:
 
     def read_index(self) -> int:
         return confirm(0.0, self.timeout, is_chosen=False).up_to
+
+    def confirm_primary(self) -> int:
+        return confirm_primary(self.timeout)
 
     @forks.using_node
     def wake_node(self) -> None:

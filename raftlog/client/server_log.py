@@ -6,6 +6,7 @@ from typing import Any
 
 from raftlog.client.exceptions import TransactionNotProposed
 from raftlog.client.node_log import NodeLog, apply_result_of
+from raftlog.client.primary_rounds import PrimaryRounds
 from raftlog.client.read_rounds import ReadRounds
 from raftlog.client.session import ClientSession
 from raftlog.exceptions import NotProposed
@@ -21,9 +22,13 @@ class ServerLog(NodeLog):
         self.timeout = timeout
         self._session = ClientSession(server)
         self._rounds = ReadRounds(server)
+        self._primary_rounds = PrimaryRounds(server)
 
     def read_index(self) -> int:
         return self._rounds.wait(self.timeout).up_to
+
+    def confirm_primary(self) -> int:
+        return self._primary_rounds.wait(self.timeout).up_to
 
     def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
         return self._rounds.confirm(max_age, self.timeout).as_of

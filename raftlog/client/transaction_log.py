@@ -68,6 +68,13 @@ class TransactionLog(Protocol):
     def read_index(self) -> int:
         """Like confirm_reads(0.0), but return an index that covers all earlier commits, or 0 without other hosts."""
 
+    def confirm_primary(self) -> int:
+        """Return the epoch whose primary has every commit that any host can have seen, or 0 if none is known to.
+
+        Like read_index(), it confirms that the leader still leads, and waits for this host's files. It does not wait
+        for this host's rows. After 0, the caller needs a read index. Raises ReadNotConfirmed (rule: primary first).
+        """
+
     def wake_node(self) -> None:
         """Without other hosts, wait until the node runs, if need be in this process. Raises ReadNotConfirmed."""
 
@@ -112,6 +119,9 @@ class InlineLog:
         return math.inf  # there is no other host
 
     def read_index(self) -> int:
+        return 0
+
+    def confirm_primary(self) -> int:
         return 0
 
     def wake_node(self) -> None:

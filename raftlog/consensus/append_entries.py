@@ -14,7 +14,7 @@ from math import inf
 
 import msgspec
 
-from raftlog.consensus import clocks, heartbeats, install_snapshot, membership, recovery, removal, roles
+from raftlog.consensus import clocks, heartbeats, install_snapshot, membership, primary, recovery, removal, roles
 from raftlog.consensus.commit import acknowledge_match
 from raftlog.consensus.entries import CLIENT_KINDS, EntryBatch, EntryId
 from raftlog.consensus.events import LogTruncated
@@ -145,7 +145,7 @@ def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatc
     if entries.payloads:
         progress.on_sent_entries(last_index, entries.payload_bytes, round_, now, state.settings.election_timeout)
     leader_commit = min(state.commit_index, last_index)
-    progress.sent_commit = max(progress.sent_commit, leader_commit)
+    progress.sent_commit = max(progress.sent_commit, min(leader_commit, primary.released_index(state)))
     return AppendEntries(
         term=state.current_term,
         sender=state.node_id,
@@ -160,6 +160,8 @@ def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatc
         recovery_index=progress.recovery_index,
         removed_index=removal.removed_index(state, peer),
         majority_time=clocks.time_at(state.majority_offset, now),
+        apply_limit=primary.limit_for_followers(state),
+        epoch=primary.leader_epoch(state),
     )
 
 
@@ -199,6 +201,8 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         return
     heartbeats.follow(state, message, now)
     clocks.record_majority_time(state, message.majority_time, now)
+    primary.learn_limit(state, message.apply_limit, message.leader_commit)
+    state.stated_epoch = message.epoch
     # 2. "Reply false if log doesn't contain an entry at prevLogIndex whose term matches prevLogTerm (§5.3)"
     if not state.log.matches(message.prev_log_index, message.prev_log_term):
         _refuse(state, message, promised_hold(state))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftlog.consensus import membership, reads
+from raftlog.consensus import membership, primary, reads
 from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.server_state import ServerState
@@ -41,6 +41,7 @@ def advance_commit_index(state: ServerState, now: float) -> None:
     if index <= state.commit_index or index < leadership.first_own_index:
         return
     state.commit_index = index
+    primary.learn_limit(state, 0, index)
     leadership.committed_at = now
     uncommitted = leadership.uncommitted
     while uncommitted and uncommitted[0][0] <= index:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from math import inf
 
-from raftlog.consensus import clocks, reads, recovery, roles, timeout_now
+from raftlog.consensus import clocks, primary, reads, recovery, roles, timeout_now
 from raftlog.consensus.configuration import Server
 from raftlog.consensus.events import IncarnationMismatch
 from raftlog.consensus.leases import count_promise
@@ -42,7 +42,7 @@ def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
     new entries may carry it along. The delay starts at the commit instead of at the last message, because the callers
     that a commit releases often propose again immediately.
     """
-    news = min(state.commit_index, progress.match_index)
+    news = min(primary.released_index(state), progress.match_index)
     if progress.next_index <= state.log.last_index or progress.sent_commit >= news:
         return inf
     if progress.sent_commit < progress.awaited_index:

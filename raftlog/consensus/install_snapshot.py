@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftlog.consensus import heartbeats, membership, recovery, removal, roles
+from raftlog.consensus import heartbeats, membership, primary, recovery, removal, roles
 from raftlog.consensus.clocks import own_clock
 from raftlog.consensus.commit import acknowledge_match
 from raftlog.consensus.events import SnapshotNeeded, SnapshotOffered, SnapshotRestored
@@ -183,6 +183,7 @@ def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:
         roles.refresh_configuration(state, now)
     state.commit_index = max(state.commit_index, base.index)
     state.installing_index = base.index
+    primary.note_visible(state, 0, 0)
     state.snapshot_offer = None
     recheck_candidature(state, now)
     recovery.notice_end(state)
@@ -210,6 +211,7 @@ def need_snapshot(state: ServerState, index: int) -> None:
     """This server's database cannot apply entry `index` as the others did, so it needs a snapshot with it."""
     state.last_applied = min(state.last_applied, index - 1)
     state.installing_index = index
+    primary.note_visible(state, 0, 0)
     if state.role is not Role.FOLLOWER:
         roles.become_follower(state, state.current_term, "", state.latest_now, "its database differs from the others")
     recheck_candidature(state, state.latest_now)
@@ -227,6 +229,7 @@ def machine_is_at(state: ServerState, index: int) -> None:
     state.commit_index = max(state.commit_index, index)
     state.last_applied = index
     state.installing_index = 0
+    primary.note_visible(state, 0, 0)
     if state.lacks_database and state.role is not Role.FOLLOWER:
         roles.become_follower(state, state.current_term, "", state.latest_now, "its database is behind its log")
     recheck_candidature(state, state.latest_now)

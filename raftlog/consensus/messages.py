@@ -67,6 +67,9 @@ class AppendEntries(Message, frozen=True, tag="ae"):
     removed_index: int = 0
     # The time that the clocks of a majority have reached, in microseconds since the epoch (clocks.py); 0: not known.
     majority_time: int = 0
+    # If the leader is PostgreSQL's primary: the last entry to apply, and its epoch (primary.py); 0: none.
+    apply_limit: int = 0
+    epoch: int = 0
 
 
 class AppendEntriesResponse(Message, frozen=True, tag="aer"):
@@ -146,6 +149,8 @@ class ReadIndexResponse(Message, frozen=True, tag="rir"):
     request_id: int
     # 0: refused (not the leader, or leadership lost before a majority confirmed it).
     read_index: int
+    # As in AppendEntries.
+    apply_limit: int = 0
 
 
 class TimeoutNow(Message, frozen=True, tag="tn"):

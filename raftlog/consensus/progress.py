@@ -69,7 +69,8 @@ class Progress:
     # Each loss without progress in between doubles the wait, so that a large message on a slow line gets its time.
     retry_doublings: int = 0
 
-    # When the last heartbeat of either kind was sent, with the highest leader_commit (append_entries.py) and round.
+    # When the last heartbeat of either kind was sent, with the highest round and the highest leader_commit that was
+    # within the apply limit (append_entries.py).
     last_sent_at: float = -inf
     sent_commit: int = 0
     sent_round: int = 0

@@ -25,6 +25,7 @@ from raftlog.consensus import (
     log_time,
     membership,
     messages,
+    primary,
     priority,
     reads,
     recovery,
@@ -98,6 +99,7 @@ class Raft(ServerState):
             self.election_deadline = min(self.election_deadline, now)  # a single voter has nobody to wait for
         # Leadership, last index, commit index and the round for reads, as of the last take_ready().
         self._reported = (self.leader_id, self.current_term, self.role), self.log.last_index, self.commit_index, 0
+        self._reported_limit = 0  # likewise, the apply limit for followers
 
     # Messages and time
 
@@ -231,6 +233,16 @@ class Raft(ServerState):
         self.last_applied = max(self.last_applied, index)
         timing.recheck_candidature(self, self.latest_now)
 
+    note_visible = primary.note_visible
+
+    @property
+    def leader_epoch(self) -> int:
+        return primary.leader_epoch(self)
+
+    @property
+    def applicable_index(self) -> int:
+        return primary.applicable_index(self)
+
     @property
     def wanted_snapshot(self) -> SnapshotWanted | None:
         """The snapshot that this server needs, or None. Check this after every input."""
@@ -282,7 +294,8 @@ class Raft(ServerState):
             return ready
         if self.log.last_index > last_index:
             ready.appended = range(last_index + 1, self.log.last_index + 1)
-        if ready.committed and self.progress:
+        limit_before, self._reported_limit = self._reported_limit, primary.limit_for_followers(self)
+        if (ready.committed or self._reported_limit != limit_before) and self.progress:
             ready.peers = [peer for peer, each in self.progress.items() if each.sent_commit < each.awaited_index]
             ready.deadline = now + self.settings.commit_delay
         if ready.appended and self.progress and self.settings.batch_delay:

@@ -15,6 +15,7 @@ Reads are batched: while one round with reads is under way, later reads wait for
 
 from __future__ import annotations
 
+from raftlog.consensus import primary
 from raftlog.consensus.leases import has_lease
 from raftlog.consensus.messages import Message, ReadIndexRequest, ReadIndexResponse
 from raftlog.consensus.quorum import majority_value
@@ -146,9 +147,13 @@ def _answer(state: ServerState, read: LeaderRead, read_index: int) -> None:
     if read.origin == state.node_id:
         state.finished_reads.append((read.request_id, read_index))
         return
-    state.replies.append(ReadIndexResponse(state.current_term, state.node_id, read.origin, read.request_id, read_index))
+    limit = primary.limit_for_followers(state)
+    state.replies.append(
+        ReadIndexResponse(state.current_term, state.node_id, read.origin, read.request_id, read_index, limit)
+    )
     progress = state.progress.get(read.origin)
-    if progress is not None and progress.match_index < read_index:  # otherwise the answer itself commits it there
+    # Otherwise the answer itself lets the follower apply that entry.
+    if progress is not None and min(progress.match_index, limit or read_index) < read_index:
         progress.awaited_index = max(progress.awaited_index, read_index)
 
 
@@ -174,6 +179,7 @@ def build_read_index_request(state: ServerState) -> ReadIndexRequest | None:
 def receive_read_index_response(state: ServerState, message: ReadIndexResponse, now: float) -> None:
     """End the reads that the leader has answered, unless refuse_forwarded() has ended them already."""
     index, log = message.read_index, state.log
+    primary.learn_limit(state, message.apply_limit, index)
     # Only this leader creates entries of its term, so the logs match up to there (§5.3), and it has committed them.
     is_news = message.term == state.current_term and state.commit_index < index <= log.last_index
     if is_news and log.term_at(index) == message.term:

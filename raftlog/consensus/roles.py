@@ -49,6 +49,7 @@ def set_leader(state: ServerState, leader_id: str) -> None:
     """The leader changed, so requests to the previous one are refused."""
     reads.refuse_forwarded(state)
     state.leader_id = leader_id
+    state.stated_epoch = 0
     state.last_heard_at = -inf
 
 

@@ -98,6 +98,10 @@ class Leadership:
     # TimeoutNow was sent in this term, which ended the lease. Changes: leases.end_lease(). Invariant: stays true.
     lease_is_over: bool = False
 
+    # commit_index when this server last became the primary. Followers may have applied the entries up to here before
+    # it. Changes: primary.note_visible().
+    unlimited_index: int = 0
+
     # When commit_index last rose. Changes: advance_commit_index().
     committed_at: float = -inf
     # Own entries that are not committed: (last index, bytes) of each proposal, and the sum of the bytes.
@@ -214,6 +218,17 @@ class ServerState:
         # Whether a leader still accepts entries while `ineligible` is set. Changes: priority.set_ineligible().
         self.ineligible_takes_entries = False
 
+        # PostgreSQL's primary (primary.py). On SQLite, these stay 0.
+
+        # The epoch in which this server is the primary, or 0, and the entry as of which that is known.
+        # Changes: note_visible(), which is also called when the database is replaced.
+        self.primary_epoch = self.noted_visible_index = 0
+        # The epoch that the current leader has stated. Changes: receive_append_entries(), set_leader().
+        self.stated_epoch = 0
+        # No entry beyond this is applied; 0: no leader has set a limit. Changes: learn_limit().
+        # Invariant: never decreases.
+        self.apply_limit = 0
+
         # Snapshots (install_snapshot.py)
 
         # The last offer of a leader, until the logs agree.
@@ -308,6 +323,14 @@ class ServerState:
         if is_saved and saved.recovery_id == self.recovery_id:
             return None
         return HardState(self.current_term, self.voted_for, self.recovery_id)
+
+    @property
+    def visible_index(self) -> int:
+        """The last entry whose rows the project's queries on this host see.
+
+        It exceeds last_applied only on PostgreSQL's primary, which writes raftlog's own tables later.
+        """
+        return max(self.last_applied, self.noted_visible_index)
 
     @property
     def lacks_database(self) -> bool:

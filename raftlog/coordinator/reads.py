@@ -26,6 +26,9 @@ RETRY_INTERVAL = 0.02  # seconds before a refused read is retried
 class _Read(NamedTuple):
     deadline: float
     done: ReadDone
+    # Whether it is for a transaction on PostgreSQL's primary. It then needs only this host's files, and `done` gets
+    # Raft.leader_epoch instead of the index.
+    is_for_primary: bool = False
 
 
 class Reads:
@@ -40,11 +43,12 @@ class Reads:
         # Refused reads, which expire() retries at `retry_at` (inf if there are none).
         self._retry: list[_Read] = []
         self.retry_at = inf
-        # Confirmed reads, as a heap: (index to be applied, request id, read). Each read is in one of the three places.
+        # Confirmed reads, as a heap: (index to be applied, request id, read). Each read is in only one place.
         self.waiting_for_apply: list[tuple[int, int, _Read]] = []
+        self.waiting_for_files: list[tuple[int, _Read]] = []  # likewise for those that need no rows, in any order
 
-    def request(self, deadline: float, done: ReadDone, now: float) -> None:
-        self._ask(_Read(deadline, done), now)
+    def request(self, deadline: float, done: ReadDone, now: float, *, is_for_primary: bool = False) -> None:
+        self._ask(_Read(deadline, done, is_for_primary), now)
 
     def _ask(self, read: _Read, now: float) -> None:
         request_id = self._next_id
@@ -63,7 +67,9 @@ class Reads:
                 self._retry.append(read)
                 self.retry_at = min(self.retry_at, now + RETRY_INTERVAL)
                 continue
-            if self._has_rows_of(read_index):
+            if read.is_for_primary:
+                self.waiting_for_files.append((read_index, read))
+            elif self._has_rows_of(read_index):
                 ready.append((read.done, read_index, ""))
             else:
                 heapq.heappush(self.waiting_for_apply, (read_index, request_id, read))
@@ -77,6 +83,22 @@ class Reads:
             ready.append((read.done, read_index, ""))
         return ready
 
+    def files_applied(self) -> Callbacks:
+        """Complete the reads that need only files, and have them. Call it after confirmed(), and as the log grows."""
+        ready: Callbacks = []
+        waiting, self.waiting_for_files = self.waiting_for_files, []
+        for index, read in waiting:
+            if self._is_in_log(index) and self._has_files(index):
+                ready.append((read.done, self._raft.leader_epoch, ""))
+            else:
+                self.waiting_for_files.append((index, read))
+        return ready
+
+    def _is_in_log(self, index: int) -> bool:
+        """Whether this log has the committed entry `index`. One of the current term agrees with the leader's log."""
+        raft, log = self._raft, self._raft.log
+        return index <= raft.commit_index or (index <= log.last_index and log.term_at(index) == raft.current_term)
+
     def _has_rows_of(self, index: int) -> bool:
         """A long transaction can keep this host from applying anything, but entries without rows still commit."""
         raft = self._raft
@@ -87,6 +109,7 @@ class Reads:
     @property
     def next_deadline(self) -> float:
         reads = [*self._asked.values(), *map(itemgetter(2), self.waiting_for_apply)]
+        reads += map(itemgetter(1), self.waiting_for_files)
         return min([self.retry_at, *[read.deadline for read in reads]])
 
     def expire(self, now: float) -> Callbacks:
@@ -102,6 +125,9 @@ class Reads:
                 f"this node is behind: it has applied entry {self._raft.last_applied}, and the read needs a later one"
             )
             ended += [(read.done, 0, text) for _, _, read in late]
+        for index, read in [waiting for waiting in self.waiting_for_files if waiting[1].deadline <= now]:
+            self.waiting_for_files.remove((index, read))
+            ended.append((read.done, 0, f"this node is behind: it lacks the files as of entry {index}"))
         if now >= self.retry_at:
             self.retry_at = inf
             retry, self._retry = self._retry, []
@@ -115,8 +141,10 @@ class Reads:
     def end_all(self, reason: str) -> Callbacks:
         """Fail every pending read, because the node is shutting down or has stopped serving."""
         waiting = [read for _, _, read in self.waiting_for_apply]
+        waiting += [read for _, read in self.waiting_for_files]
         done = [read.done for read in [*self._asked.values(), *self._retry, *waiting]]
         self._asked.clear()
         self._retry.clear()
         self.waiting_for_apply.clear()
+        self.waiting_for_files.clear()
         return [(each, 0, reason) for each in done]

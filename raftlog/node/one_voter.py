@@ -145,6 +145,15 @@ class HostProposer:
 
         self._become_for(Queued([], deadline, arrived, lambda text: done(0, text)))
 
+    def confirm_primary(self, timeout: float, done: ReadDone) -> None:
+        """See ports.Proposer. Without `raft run` it states no epoch, which is always safe. Raises NodeUnavailable."""
+        with self._changed:
+            is_away = self._supervisor is None
+        if is_away and self._is_for_raft_run():
+            self._client.confirm_primary(timeout, done)
+        else:
+            done(0, "")
+
     def _read_here_or_away(self, timeout: float, done: ReadDone) -> None:
         def counted(index: int, reason: str) -> None:
             self._answered(1)

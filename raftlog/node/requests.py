@@ -160,7 +160,11 @@ class NodeRequests:
     def read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
         """A deferred request: `done` is called later, once the leader has confirmed the index."""
         timeout = float(arguments.get("timeout", 5.0))
-        self._server.read_here(timeout, lambda index, reason: done({"index": index, "reason": reason}))
+        self._server.read_here(
+            timeout,
+            lambda index, reason: done({"index": index, "reason": reason}),
+            is_for_primary=bool(arguments.get("is_for_primary")),
+        )
 
     # Changes by the leader
 

@@ -86,7 +86,7 @@ class StateMachineThread:
         with state.monitor:
             state.apply_pace.began_at = inf  # the last round may have failed
             first_index = state.raft.last_applied + 1
-            last_index = min(state.raft.commit_index, state.raft.log.stable_index, state.files.index)
+            last_index = min(state.raft.applicable_index, state.raft.log.stable_index, state.files.index)
             if state.stopping or self._maintenance.has_snapshot:
                 return
             if last_index < first_index or state.raft.lacks_database:

@@ -199,14 +199,14 @@ class ConsensusState(LogWriter):
             deferred += self.process_ready(now)
         run(deferred)
 
-    def read(self, deadline: float, done: ReadDone) -> None:
-        """Ask for an index that is safe to read at. Monitor: takes it."""
+    def read(self, deadline: float, done: ReadDone, *, is_for_primary: bool = False) -> None:
+        """Ask for an index that is safe to read at, or for the leader's epoch. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
             if self.not_serving:
                 deferred: DeferredCalls = [(done, 0, self.not_serving)]
             else:
-                self.coordinator.reads.request(deadline, done, now)
+                self.coordinator.reads.request(deadline, done, now, is_for_primary=is_for_primary)
                 deferred = self.process_ready(now, wake=self.peers)
         run(deferred)
 
@@ -283,6 +283,8 @@ class ConsensusState(LogWriter):
             answers += coordinator.reads.applied()
         if ready.reads:
             answers += coordinator.reads.confirmed(ready.reads, now)
+        if coordinator.reads.waiting_for_files:
+            answers += coordinator.reads.files_applied()
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
             is_due = proposals.to_forward or coordinator.request_at <= now
             wake = (raft.leader_id,) if is_due else ()
@@ -323,7 +325,7 @@ class ConsensusState(LogWriter):
     def applies_at(self) -> float:
         """When the state machine thread has something to do. inf: there is nothing to apply. Monitor: held."""
         raft = self.raft
-        count = min(raft.commit_index, raft.log.stable_index, self.files.index) - raft.last_applied
+        count = min(raft.applicable_index, raft.log.stable_index, self.files.index) - raft.last_applied
         if count <= 0:
             return inf
         is_awaited = bool(self.proposals.waiters) or self.coordinator.waits_for_apply
@@ -379,7 +381,7 @@ class ConsensusState(LogWriter):
             deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.coordinator.reads.applied()
             if self.coordinator.claims.open:
                 self.coordinator.claims.applied(outcome.key for outcome in outcomes)
-                deferred += self.process_ready(now)
+            deferred += self.process_ready(now)
         run(deferred)
 
     def files_applied(self, index: int, outcomes: list[ports.Outcome]) -> None:

@@ -385,10 +385,15 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         self._calls.put(lambda: self.state.read(deadline, done))
 
-    def read_here(self, timeout: float, done: ReadDone) -> None:
+    def confirm_primary(self, timeout: float, done: ReadDone) -> None:
+        self._refuse_if_stopping()
+        deadline = self.state.monitor.monotonic() + timeout
+        self._calls.put(lambda: self.state.read(deadline, done, is_for_primary=True))
+
+    def read_here(self, timeout: float, done: ReadDone, *, is_for_primary: bool = False) -> None:
         """Like read(), but in the calling thread, which may block and may call `done` itself. Monitor: takes it."""
         self._refuse_if_stopping()
-        self.state.read(self.state.monitor.monotonic() + timeout, done)
+        self.state.read(self.state.monitor.monotonic() + timeout, done, is_for_primary=is_for_primary)
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""

@@ -197,7 +197,13 @@ class NodeClient:
 
     def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
+        self._read(timeout, done, {"timeout": timeout})
 
+    def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        """See ports.Proposer. Raises NodeUnavailable."""
+        self._read(timeout, done, {"timeout": timeout, "is_for_primary": True})
+
+    def _read(self, timeout: float, done: Callable[[int, str], None], arguments: dict[str, Any]) -> None:
         def answered(answer: RequestAnswer) -> None:
             if answer.error:
                 done(0, answer.text)
@@ -205,7 +211,7 @@ class NodeClient:
             found = msgspec.msgpack.decode(answer.result)
             done(found["index"], found["reason"])
 
-        message = Request(next(self._ids), "read_index", {"timeout": timeout})
+        message = Request(next(self._ids), "read_index", arguments)
         self._submit(message, PendingRequest(answered, clock.monotonic() + timeout, message))
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
