@@ -17,8 +17,9 @@ seeded `random.Random`) are passed in. Nothing here is thread-safe, so the runti
 | install_snapshot.py | a follower that needs compacted entries | §7 |
 | membership.py, removal.py | membership changes | §6, dissertation §4 |
 | timeout_now.py, priority.py | leadership transfer, and when it is due | dissertation §3.10 |
-| reads.py, leases.py | reads without the log | dissertation §6.4 |
 | primary.py | followers stay behind PostgreSQL's primary | |
+| reads.py, leases.py | reads without the log; the leader's lease | dissertation §6.4 |
+| read_leases.py | reads without a message, on every host | Moraru, Andersen and Kaminsky |
 | clocks.py, log_time.py | the time that entries carry | |
 | recovery.py | a disk that lost acknowledged data | |
 | raft.py | class Raft, with one short method per input, and Ready, its output | |

@@ -14,8 +14,18 @@ from math import inf
 
 import msgspec
 
-from raftlog.consensus import clocks, heartbeats, install_snapshot, membership, primary, recovery, removal, roles
-from raftlog.consensus.commit import acknowledge_match
+from raftlog.consensus import (
+    clocks,
+    heartbeats,
+    install_snapshot,
+    membership,
+    primary,
+    read_leases,
+    recovery,
+    removal,
+    roles,
+)
+from raftlog.consensus.commit import acknowledge_match, advance_commit_index
 from raftlog.consensus.entries import CLIENT_KINDS, EntryBatch, EntryId
 from raftlog.consensus.events import LogTruncated
 from raftlog.consensus.leases import promised_hold
@@ -162,6 +172,7 @@ def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatc
         majority_time=clocks.time_at(state.majority_offset, now),
         apply_limit=primary.limit_for_followers(state),
         epoch=primary.leader_epoch(state),
+        lease=read_leases.grant(state, peer, progress, last_index, now),
     )
 
 
@@ -174,6 +185,7 @@ def on_append_entries_response(state: ServerState, message: AppendEntriesRespons
     progress = heartbeats.progress_of_answer(state, message, now)
     if progress is None:
         return
+    commit_index, frees_commits = state.commit_index, read_leases.receive_request(state, progress, message, now)
     if message.success:
         is_news = acknowledge_match(state, progress, message.match_index, now)
     else:
@@ -186,6 +198,8 @@ def on_append_entries_response(state: ServerState, message: AppendEntriesRespons
         message.round, message.last_log_index, settings.max_append_bytes, now, settings.election_timeout
     ):
         progress.on_lost()
+    if frees_commits and state.commit_index == commit_index:
+        advance_commit_index(state, now)
     if state.leadership is not None:
         membership.after_response(state, message.sender, now)
 
@@ -208,6 +222,7 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         _refuse(state, message, promised_hold(state))
         return
     _store(state, message.entries, message, now)
+    read_leases.receive_grant(state, message.lease)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     state.snapshot_offer = None  # the logs agree here, so this server needs entries only
     # Acknowledge only what the message covers. Entries that were compacted here may reach beyond its leader's log.
@@ -288,6 +303,7 @@ def _response(
         recovery_id=state.recovery_id,
         vote_hold=vote_hold,
         clock=clocks.own_clock(state),
+        lease=read_leases.build_request(state),
     )
 
 

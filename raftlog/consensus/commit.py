@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftlog.consensus import membership, primary, reads
+from raftlog.consensus import membership, primary, read_leases, reads
 from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.quorum import majority_value
 from raftlog.consensus.server_state import ServerState
@@ -33,11 +33,16 @@ def acknowledge_match(state: ServerState, progress: Progress, match_index: int, 
 
 def advance_commit_index(state: ServerState, now: float) -> None:
     """Figure 2, leaders: "If there exists an N such that N > commitIndex, a majority of matchIndex[i] ≥ N, and
-    log[N].term == currentTerm: set commitIndex = N (§5.3, §5.4)"."""
+    log[N].term == currentTerm: set commitIndex = N (§5.3, §5.4)".
+
+    Every holder of a read lease must have the entry too.
+    """
     leadership = state.as_leader
     matches = {peer: each.match_index for peer, each in state.progress.items() if not each.recovery_id}
     matches[state.node_id] = state.log.stable_index
     index = majority_value(state.configuration, matches, 0)
+    if leadership.granted_leases:
+        index = read_leases.commit_limit(state, index, now)
     if index <= state.commit_index or index < leadership.first_own_index:
         return
     state.commit_index = index

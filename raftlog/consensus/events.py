@@ -149,6 +149,15 @@ class TransferAbandoned(Event, frozen=True):
     why: str = TOO_LATE
 
 
+class LeaseWithheld(Event, frozen=True):
+    """A follower has delayed commits, most recently by `delay` seconds, and gets no read lease for `seconds`."""
+
+    TEXT = "gives {e.node_id} no read lease for {e.seconds:g} s, because it delayed a commit by {e.delay:.3f} s"
+    node_id: str = ""
+    delay: float = 0.0
+    seconds: float = 0.0
+
+
 class ClockJudged(Event, frozen=True):
     """The leader noticed that the clock of `node_id` is wrong, or is right again. `reason` says how wrong it is."""
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from math import inf
 
-from raftlog.consensus import clocks, primary, reads, recovery, roles, timeout_now
+from raftlog.consensus import clocks, primary, read_leases, reads, recovery, roles, timeout_now
 from raftlog.consensus.configuration import Server
 from raftlog.consensus.events import IncarnationMismatch
 from raftlog.consensus.leases import count_promise
@@ -27,9 +27,11 @@ from raftlog.exceptions import ProtocolViolation
 
 
 def is_heartbeat_due(state: ServerState, peer: str, now: float) -> bool:
-    """Whether a follower is due a message: by the timer, for a read's round, or for a newer commit_index."""
+    """Whether a follower is due a message: by the timer, for a read's round, a newer commit_index or its lease."""
     progress, leadership = state.progress[peer], state.as_leader
     if now >= progress.last_sent_at + state.settings.heartbeat_interval:
+        return True
+    if read_leases.is_revocation_due(state, progress):
         return True
     is_asked = progress.sent_round < leadership.read_round and peer in leadership.read_quorum
     return is_asked or now >= commit_notice_deadline(state, progress)

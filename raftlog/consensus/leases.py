@@ -1,7 +1,7 @@
-"""Read leases (dissertation §6.4.1), during which a leader knows without asking that no other server leads.
+"""The leader's lease (dissertation §6.4.1), during which no other server leads. read_leases.py builds on it.
 
 Each follower response carries a promise, `vote_hold`: for that many seconds after the leader's message arrived, the
-follower helps elect no other server. It is one election timeout, or 0 on a server without leases. Settings may
+follower helps elect no other server. It is at most an election timeout, and 0 on a server without leases. Settings may
 therefore differ between servers, since one that promises nothing is not counted. While the promise holds:
 
 - The server votes for nobody, including itself, even if it loses its connection to the leader.
@@ -33,28 +33,28 @@ CLOCK_DRIFT: Final = 0.1
 
 def promised_hold(state: ServerState) -> float:
     """The seconds that an answer to the leader promises, from when its message arrived. hold_votes() keeps them."""
-    return state.settings.election_timeout if state.settings.read_lease else 0.0
+    return state.settings.vote_hold if state.settings.read_lease else 0.0
 
 
 def hold_votes(state: ServerState, at: float) -> None:
     """A message of the leader arrived at `at`, or the server started then and may have promised something before."""
     if state.settings.read_lease:
-        state.votes_held_until = max(state.votes_held_until, at + state.settings.election_timeout)
+        state.votes_held_until = max(state.votes_held_until, at + state.settings.vote_hold)
 
 
 def may_have_promised(state: ServerState) -> bool:
-    """Whether this server may have made a promise to another server before it restarted.
+    """Whether this server may have made a promise, or granted a lease, to another server before it restarted.
 
-    It cannot have if its log has never had another voter and its last vote was for itself, because then no other server
-    can have led. The log alone does not prove this, since the disk may have lost an entry that added a voter after that
-    voter received it. But to lead, that voter needed this server's vote, which survives any crash.
+    It cannot have if it is the only member and its last vote was for itself, because then no other server can have led
+    since this one did. The log alone does not prove this, since the disk may have lost an entry that added a voter
+    after that voter received it. But to lead, that voter needed this server's vote, which survives any crash.
 
-    If this server is the only remaining voter, a former leader may not know that yet and may rely on a promise. The log
-    then still has the configuration with that leader, so the answer is yes. Compaction removes it only after the newer
-    configuration was applied here, by which time that leader or a newer one knows that configuration.
+    Former members count until their removal is known to be committed, which is when their leases have ended.
     """
     configurations = state.log.configurations
-    is_alone = configurations and all(each.all_voters == {state.node_id} for _, each in configurations)
+    committed = [index for index, _ in configurations if index <= state.commit_index]
+    recent = [each for index, each in configurations if index >= max(committed, default=0)]
+    is_alone = recent and all(each.servers.keys() == {state.node_id} for each in recent)
     return state.current_term > 0 and not (is_alone and state.voted_for == state.node_id)
 
 
@@ -79,11 +79,16 @@ def end_lease(state: ServerState) -> None:
 
 def has_lease(state: ServerState, now: float) -> bool:
     """Whether nobody else can have become leader by `now`, and this server knows all that was committed before."""
+    return now < lease_end(state)
+
+
+def lease_end(state: ServerState) -> float:
+    """When the leader's lease ends, or -inf if this server has none."""
     leadership = state.leadership
     if state.role is not Role.LEADER or leadership is None or not state.settings.read_lease:
-        return False
+        return -inf
     if leadership.lease_is_over or state.commit_index < leadership.first_own_index:
-        return False
+        return -inf
     until = {peer: each.lease_until for peer, each in state.progress.items() if not each.recovery_id}
     until[state.node_id] = inf
-    return now < majority_value(state.configuration, until, -inf)
+    return majority_value(state.configuration, until, -inf)

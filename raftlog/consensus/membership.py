@@ -22,7 +22,7 @@ from math import inf
 
 import msgspec
 
-from raftlog.consensus import roles
+from raftlog.consensus import read_leases, roles
 from raftlog.consensus.configuration import Configuration, encode_configuration
 from raftlog.consensus.entries import EntryId
 from raftlog.consensus.events import ChangeAbandoned, MemberLeft, MemberMoved
@@ -117,6 +117,7 @@ def _append(state: ServerState, configuration: Configuration, now: float) -> Ent
     configuration.check()
     index = state.append_own([encode_configuration(configuration)])
     roles.refresh_configuration(state, now)
+    read_leases.release(state)
     return EntryId(index, state.current_term)
 
 

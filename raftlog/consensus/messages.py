@@ -47,6 +47,28 @@ class RequestVoteResponse(Message, frozen=True, tag="rvr"):
     clock: int = 0
 
 
+class LeaseRequest(msgspec.Struct, array_like=True, frozen=True):
+    """What a follower's response says about its read lease (read_leases.py)."""
+
+    # Identifies the follower's process, which numbers its requests.
+    run_id: int
+    number: int
+    # By the follower's monotonic clock.
+    requested_at: float
+    is_wanted: bool
+    # The follower relies on no grant for a request with a lower number, and never will.
+    released_below: int
+
+
+class LeaseGrant(msgspec.Struct, array_like=True, frozen=True):
+    """A read lease for `seconds` from `requested_at`. The first three fields are those of the LeaseRequest."""
+
+    run_id: int
+    number: int
+    requested_at: float
+    seconds: float
+
+
 class AppendEntries(Message, frozen=True, tag="ae"):
     """§5.3. Without entries it is a heartbeat.
 
@@ -70,6 +92,8 @@ class AppendEntries(Message, frozen=True, tag="ae"):
     # If the leader is PostgreSQL's primary: the last entry to apply, and its epoch (primary.py); 0: none.
     apply_limit: int = 0
     epoch: int = 0
+    # None also ends the lease that the recipient has (read_leases.py).
+    lease: LeaseGrant | None = None
 
 
 class AppendEntriesResponse(Message, frozen=True, tag="aer"):
@@ -95,6 +119,7 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
     vote_hold: float = 0.0
     # As in RequestVoteResponse.
     clock: int = 0
+    lease: LeaseRequest | None = None
 
 
 class InstallSnapshot(Message, frozen=True, tag="is"):

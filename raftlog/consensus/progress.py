@@ -22,6 +22,7 @@ from math import inf
 import msgspec
 
 from raftlog.consensus.log_base import NO_TRANSFER, Transfer
+from raftlog.consensus.messages import LeaseRequest
 
 MAX_RETRY_DOUBLINGS = 6
 ROUND_TRIP_GAIN = 1 / 8  # the weight of the newest, as in RFC 6298
@@ -76,7 +77,8 @@ class Progress:
     sent_round: int = 0
     # Index up to which callers on that follower wait to see the commit (Raft.expect_commit).
     awaited_index: int = 0
-    # Whether its last entries were committed before it had them. Changes: commit.acknowledge_match().
+    # Whether its last entries were committed before it had them. Changes: commit.acknowledge_match(), and
+    # read_leases.grant(), because commits wait for a holder.
     is_spare: bool = False
     # Newest round acknowledged, and when that round began: check-quorum counts them. Changes: rounds.py.
     acked_round: int = 0
@@ -88,6 +90,19 @@ class Progress:
     timed_at: float = 0.0
     # Until then the follower lets no other server be elected (leases.py), by this leader's clock.
     lease_until: float = -inf
+
+    # Its newest request for a read lease, when that arrived, and the index that the same response acknowledged.
+    # read_leases.py changes these fields and the next four.
+    lease_request: LeaseRequest | None = None
+    lease_requested_at: float = -inf
+    lease_match_index: int = 0
+    # Whether the last message to it had a grant.
+    is_granted_lease: bool = False
+    # By how many seconds it delays commits as a holder, smoothed; until when it gets no lease for that reason; and how
+    # often in a row that has happened.
+    commit_delay: float = 0.0
+    lease_withheld_until: float = -inf
+    leases_withheld: int = 0
 
     # A future voter catches up in rounds (membership.py). The current round ends at this index (0: none has
     # begun) and began at this time. `is_caught_up`: the last one was short enough.
@@ -127,6 +142,7 @@ class Progress:
             self.timed_round, self.timed_at = round_, now
         self.last_sent_at = now
         self.sent_round = round_
+        self.is_granted_lease = False
 
     def time_answer(self, round_: int, now: float) -> float | None:
         """Update the round-trip time. Responses arrive in order, so a response to a later round also counts.

@@ -27,6 +27,7 @@ from raftlog.consensus import (
     messages,
     primary,
     priority,
+    read_leases,
     reads,
     recovery,
     request_vote,
@@ -122,6 +123,8 @@ class Raft(ServerState):
         """Carry out every time-driven rule that is due."""
         self.latest_now = now
         if self.role is Role.LEADER:
+            if now >= read_leases.next_expiry(self):
+                commit.advance_commit_index(self, now)
             priority.hand_over_if_due(self, now)
             membership.advance(self, now)
             if now >= self.quorum_deadline:
@@ -162,6 +165,7 @@ class Raft(ServerState):
     propose = append_entries.propose
     fetched = append_entries.entries_fetched
     request_read = reads.request_read
+    want_lease = read_leases.want_lease
 
     def expect_commit(self, peer: str, index: int) -> None:
         """Callers on `peer` wait for the entries up to `index`. So `peer` hears at once when they are committed."""
@@ -190,8 +194,8 @@ class Raft(ServerState):
 
     @property
     def change_deadline(self) -> float:
-        """When a leader needs a tick() for a membership change or a leadership transfer, or inf."""
-        return min(membership.change_deadline(self), priority.handover_deadline(self))
+        """When a leader needs a tick() for a membership change, a leadership transfer or a read lease, or inf."""
+        return min(membership.change_deadline(self), priority.handover_deadline(self), read_leases.next_expiry(self))
 
     @property
     def may_lead(self) -> bool:
@@ -273,12 +277,12 @@ class Raft(ServerState):
     # Outputs
 
     def take_ready(self, now: float) -> Ready:
-        """`now` must be read after the last input: a lease must still hold then (rule: leases)."""
+        """The caller must publish this server's read lease before it sends anything (rule: read leases)."""
         if (hard_state := self.unsaved_hard_state) is not None:
             return Ready(hard_state)
         leadership = self.leadership
-        if leadership is not None and leadership.reads_leased:
-            reads.confirm_leases(self, now)
+        if leadership is not None and self.wants_lease:
+            read_leases.renew_own_lease(self, now)
         replies = self.take_replies() if self.replies or self.acks else ()
         ready = Ready(None, replies, self.events, self.finished_reads)
         self.events, self.finished_reads = [], []
@@ -300,7 +304,8 @@ class Raft(ServerState):
             ready.deadline = now + self.settings.commit_delay
         if ready.appended and self.progress and self.settings.batch_delay:
             ready.deadline = min(ready.deadline, now + self.settings.batch_delay)
-        if ready.appended or leadership.read_round != read_round:
+        # The last release of a lease, from any follower, may make TimeoutNow due.
+        if ready.appended or leadership.read_round != read_round or leadership.transfer_to:
             ready.peers = list(self.progress)
         return ready
 

@@ -5,9 +5,10 @@
 3. It begins a heartbeat round after the read was asked for. A majority's answers prove that it led then.
 4. The caller reads once its own server has applied that index.
 
-A leader with a lease (leases.py) skips step 3. So does a leader that forms a majority with the follower that asks, as
-with three voters: the request shows that the follower was still in this term after its read began, which is all that
-its answer to a heartbeat would prove.
+A leader skips step 3 if it forms a majority with the follower that asks, as with three voters: the request shows that
+the follower was still in this term after its read began, which is all that its answer to a heartbeat would prove.
+
+None of this depends on a clock. A caller that accepts a read lease may be answered by its own server (read_leases.py).
 
 Reads are batched: while one round with reads is under way, later reads wait for the next. A follower asks its leader
 (ReadIndexRequest) with one request for all its reads.
@@ -16,17 +17,19 @@ Reads are batched: while one round with reads is under way, later reads wait for
 from __future__ import annotations
 
 from raftlog.consensus import primary
-from raftlog.consensus.leases import has_lease
 from raftlog.consensus.messages import Message, ReadIndexRequest, ReadIndexResponse
 from raftlog.consensus.quorum import majority_value
+from raftlog.consensus.read_leases import leased_read_index
 from raftlog.consensus.rounds import begin_round, quorum_round
 from raftlog.consensus.server_state import LeaderRead, ServerState
 from raftlog.consensus.state import Role
 
 
-def request_read(state: ServerState, request_id: int, now: float) -> None:
+def request_read(state: ServerState, request_id: int, now: float, *, accepts_lease: bool = False) -> None:
     """Start a read for a local caller. The result is returned by take_ready()."""
-    if state.role is Role.LEADER:
+    if accepts_lease and (read_index := leased_read_index(state, now)):
+        state.finished_reads.append((request_id, read_index))
+    elif state.role is Role.LEADER:
         _lead_read(state, LeaderRead(state.node_id, request_id), now)
     elif state.leader_id:
         state.reads_to_forward.append(request_id)
@@ -62,30 +65,7 @@ def proves_leadership(state: ServerState, message: Message, incarnation: str) ->
 
 def _lead_read(state: ServerState, read: LeaderRead, now: float) -> None:
     leadership = state.as_leader
-    if has_lease(state, now):
-        leadership.reads_leased.append(read)
-        return
     leadership.reads_waiting.append(read)
-    _begin_round_for_reads(state, now)
-
-
-def confirm_leases(state: ServerState, now: float) -> None:
-    """Answer the reads for which the lease still holds at `now`, a time read after they were taken (rule: leases).
-
-    The other reads wait for a round.
-    """
-    leadership = state.as_leader
-    reads, leadership.reads_leased = leadership.reads_leased, []
-    if has_lease(state, now):
-        for read in reads:
-            _answer(state, read, state.commit_index)
-        return
-    leadership.reads_waiting += reads
-    _begin_round_for_reads(state, now)
-
-
-def _begin_round_for_reads(state: ServerState, now: float) -> None:
-    leadership = state.as_leader
     if not leadership.reads_in_round:
         begin_round(state, now)
         attach_to_round(state)
@@ -139,7 +119,7 @@ def refuse_all(state: ServerState) -> None:
     """Leadership is lost: refuse every read that still waits here. Its caller asks the next leader."""
     leadership = state.as_leader
     in_round = [read for _, reads in leadership.reads_in_round for read in reads]
-    for read in [*in_round, *leadership.reads_waiting, *leadership.reads_leased, *leadership.reads_confirmed]:
+    for read in [*in_round, *leadership.reads_waiting, *leadership.reads_confirmed]:
         _answer(state, read, 0)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from raftlog.consensus import events, reads
+from raftlog.consensus import events, read_leases, reads
 from raftlog.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.consensus.entries import NO_OP_PAYLOAD
 from raftlog.consensus.messages import Message
@@ -46,8 +46,9 @@ def set_term(state: ServerState, term: int) -> None:
 
 
 def set_leader(state: ServerState, leader_id: str) -> None:
-    """The leader changed, so requests to the previous one are refused."""
+    """The leader changed, so requests to the previous one are refused, and its read lease ends."""
     reads.refuse_forwarded(state)
+    read_leases.receive_grant(state, None)
     state.leader_id = leader_id
     state.stated_epoch = 0
     state.last_heard_at = -inf

@@ -45,6 +45,20 @@ class LeaderRead(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
+class GrantedLease:
+    """A read lease on which one process of a follower may be relying. Only read_leases.py changes it."""
+
+    # The last index that this process has acknowledged. No later entry commits before `until`.
+    match_index: int
+    until: float = -inf
+    # The highest number of a request that was granted.
+    number: int = 0
+    # An index that a majority has stored and the holder has not (0: none), and since when.
+    awaited_index: int = 0
+    awaited_since: float = -inf
+
+
+@dataclass(slots=True, eq=False)
 class Candidacy:
     """One election or pre-vote of this server. Only request_vote.py changes it, except as `asked_at` says."""
 
@@ -89,14 +103,14 @@ class Leadership:
     reads_in_round: deque[tuple[int, list[LeaderRead]]] = field(default_factory=deque)
     # Reads whose round was answered, while no entry of this term is committed yet.
     reads_confirmed: list[LeaderRead] = field(default_factory=list)
-    # Reads under a lease. The clock must be read once more before they are answered (reads.confirm_leases).
-    reads_leased: list[LeaderRead] = field(default_factory=list)
     # The newest round that reads wait for.
     read_round: int = 0
     # The followers that are sent that round at once. The others get it with their next heartbeat.
     read_quorum: frozenset[str] = frozenset()
     # TimeoutNow was sent in this term, which ended the lease. Changes: leases.end_lease(). Invariant: stays true.
     lease_is_over: bool = False
+    # By follower and run_id. They outlast a follower's Progress, and its process. Changes: read_leases.py.
+    granted_leases: dict[tuple[str, int], GrantedLease] = field(default_factory=dict)
 
     # commit_index when this server last became the primary. Followers may have applied the entries up to here before
     # it. Changes: primary.note_visible().
@@ -257,7 +271,7 @@ class ServerState:
         # A new term clears it, and so does hear_leader() after half a heartbeat interval.
         self.suspected_at = -inf
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
-        # Changes: leases.hold_votes(). Invariant: never decreases.
+        # Changes: leases.hold_votes(), and read_leases.py on a leader. Invariant: never decreases.
         self.votes_held_until = -inf
 
         # Changes: roles.py. Invariant: set exactly while role is PRE_CANDIDATE or CANDIDATE.
@@ -283,6 +297,19 @@ class ServerState:
         self.forwarded_reads: dict[int, list[int]] = {}
         # Begins at random, so that an answer to the process before a restart matches no request.
         self.next_read_request = self.rng.getrandbits(48)
+
+        # This server's read lease. Only read_leases.py changes these fields.
+
+        # Tells this process from earlier ones, whose leases may still be in use on this host.
+        self.run_id = self.next_read_request
+        self.wants_lease = False
+        # When the lease ends. Use read_leases.lease_expiry(), which has further conditions.
+        self.lease_until = -inf
+        # As in LeaseRequest. Invariant: leases_released_below <= next_lease_request; neither decreases.
+        self.next_lease_request = self.leases_released_below = 0
+        # Whether the leader's last message had a grant, so that its commits may be waiting for this server.
+        self.is_granted_lease = False
+
         # Members that were reached at a different address: (the configured address, the new one).
         # Changes: membership.note_address(). The leader that writes them into the log empties it.
         self.moved: dict[str, tuple[str, str]] = {}

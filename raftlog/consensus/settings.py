@@ -21,11 +21,12 @@ class RaftSettings:
     commit_delay: float = 0.0
     # How long new entries may wait for more, if that saves messages and syncs (append_entries.entries_due_at).
     batch_delay: float = 0.0
-    # Whether this server promises to hold its votes, and as a leader reads by such promises (leases.py).
+    # Whether this server promises to hold its votes (leases.py), and holds and grants read leases (read_leases.py).
     read_lease: bool = False
     # A future voter's promotion is abandoned if it makes no progress for this long.
     catch_up_timeout: float = 30.0
-    # A leader hands over to a server of higher priority once that has been ready to lead for this time.
+    # A leader hands over to a server of higher priority once that has been ready to lead for this time. A slow
+    # follower gets no read lease for at least as long.
     stabilization_period: float = 5.0
     # Limits of one AppendEntries. A single entry may be larger.
     max_append_bytes: int = 256 * 1024
@@ -53,6 +54,14 @@ class RaftSettings:
         for name, value in asdict(self).items():
             if name.startswith("max_") and value < 1:
                 raise ValueError(f"{name} is {value}; it must be at least 1")
+
+    @property
+    def vote_hold(self) -> float:
+        """Seconds for which a follower promises to elect no other leader. No lease is longer.
+
+        A failover waits for it, so it is no longer than it must be for a lease to outlast a few late heartbeats.
+        """
+        return min(self.election_timeout, max(0.5, 5 * self.heartbeat_interval))
 
     @property
     def suspicion_jitter(self) -> float:

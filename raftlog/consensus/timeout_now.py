@@ -1,7 +1,8 @@
 """Leadership transfer (dissertation §3.10).
 
-The leader stops accepting proposals, brings the target's log up to date and sends TimeoutNow, which makes the target
-start an election immediately. If the target does not take over within an election timeout, the leader resumes.
+The leader stops accepting proposals, ends all read leases, brings the target's log up to date and sends TimeoutNow,
+which makes the target start an election immediately. If the target does not take over within an election timeout, the
+leader resumes.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from raftlog.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.consensus.leases import end_lease
 from raftlog.consensus.messages import TimeoutNow
 from raftlog.consensus.progress import ProgressState
+from raftlog.consensus.read_leases import last_expiry, release
 from raftlog.consensus.request_vote import start_election
 from raftlog.consensus.server_state import ServerState
 from raftlog.consensus.state import Role
@@ -34,18 +36,21 @@ def transfer_leadership(
     if state.progress[to].state is ProgressState.SNAPSHOT:
         raise ValueError(f"{to} needs a snapshot before it can have the log; hand over to another server")
     leadership.transfer_to = to
-    leadership.transfer_deadline = now + state.settings.election_timeout
+    release(state)
+    # A holder that has died does not release its lease, and the election needs time after that has expired.
+    timeout = state.settings.election_timeout
+    leadership.transfer_deadline = max(now + timeout, last_expiry(state) + timeout / 2)
     leadership.transfer_for_priority = for_priority
     leadership.timeout_now_sent = False
     state.events.append(TransferStarted(state.current_term, to, reason))
 
 
 def build_timeout_now(state: ServerState, peer: str, now: float) -> TimeoutNow | None:
-    """TimeoutNow for `peer`, the target of the transfer: once, when it has every entry."""
+    """TimeoutNow for `peer`, the target of the transfer: once, when it has every entry and no lease is left."""
     leadership = state.as_leader
     if give_up_transfer(state, now) or leadership.timeout_now_sent:
         return None
-    if state.progress[peer].match_index < state.log.last_index:
+    if state.progress[peer].match_index < state.log.last_index or now < last_expiry(state):
         return None
     leadership.timeout_now_sent = True
     end_lease(state)

@@ -211,8 +211,8 @@ class Cluster:
                 self.post([message])
         self.carry_out(raft)
 
-    def carry_out(self, raft: Raft, later: float = 0.0) -> None:
-        ready = raft.take_ready(self.now + later)
+    def carry_out(self, raft: Raft) -> None:
+        ready = raft.take_ready(self.now)
         self.post(ready.replies)
         self.events[raft.node_id] += ready.events
         self.reads[raft.node_id] += ready.reads

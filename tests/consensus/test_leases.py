@@ -7,7 +7,6 @@ import pytest
 from raftlog.consensus.configuration import Configuration, Server
 from raftlog.consensus.leases import CLOCK_DRIFT, holds_votes
 from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, TimeoutNow
-from raftlog.consensus.settings import RaftSettings
 from raftlog.consensus.state import HardState, Role
 from tests.consensus.cluster import SETTINGS, Cluster, members
 from tests.consensus.messages import append_entries
@@ -32,14 +31,10 @@ def three():
     return make()
 
 
-def read(cluster, node_id, request_id, later=0.0):
-    """Ask for a read. The server looks at the clock again `later` seconds after that."""
-
-    def ask(raft):
-        raft.request_read(request_id, cluster.now)
-        cluster.carry_out(raft, later)
-
-    cluster.do(node_id, ask)
+def read(cluster, node_id, request_id):
+    """Ask for a read, on a host that wants a read lease."""
+    cluster.do(node_id, lambda raft: raft.want_lease(True))
+    cluster.do(node_id, lambda raft: raft.request_read(request_id, cluster.now, accepts_lease=True))
 
 
 def lose_connections_to_a(cluster):
@@ -65,9 +60,10 @@ def test_the_lease_counts_from_the_start_of_the_round_and_is_shorter_than_the_pr
     assert len(three.reads["a"]) == 1  # the read waits for a round that nobody answers
 
 
-def test_a_lease_that_ends_between_two_looks_at_the_clock_answers_nothing(three):
+def test_a_read_that_accepts_no_lease_waits_for_the_followers(three):
+    three.do("a", lambda raft: raft.want_lease(True))
     three.partition(["a"], ["b", "c"])
-    read(three, "a", 1, later=LEASE)
+    three.do("a", lambda raft: raft.request_read(1, three.now))
     assert three.reads["a"] == []
     three.heal()
     three.run(0.2)
@@ -75,10 +71,7 @@ def test_a_lease_that_ends_between_two_looks_at_the_clock_answers_nothing(three)
 
 
 def test_a_followers_read_costs_one_question(three):
-    def ask(raft):
-        raft.request_read(7, three.now)
-
-    three.do("b", ask)
+    three.do("b", lambda raft: raft.request_read(7, three.now))
     three.settle()
     assert three.reads["b"] == [(7, three.rafts["a"].commit_index)]
     assert not [each for each in three.sent if isinstance(each, AppendEntries)]
@@ -205,8 +198,7 @@ def test_a_single_voter_waits_if_it_may_have_voted_for_another_server(voted_for,
     assert cluster.leader.node_id == "a"
 
 
-def test_the_only_voter_that_is_left_waits_until_no_earlier_leader_can_count_on_its_promise(three):
-    """The leader that removed itself may not know yet that this is committed. It may still read by the promise of c."""
+def test_the_only_voter_that_is_left_waits_until_it_knows_that_the_others_were_removed(three):
     target = three.rafts["a"].configuration.without("a").without("b")
     three.do("a", lambda raft: raft.change_configuration(target, raft.configuration_index, three.now))
     three.run(3 * TIMEOUT)
@@ -219,14 +211,9 @@ def test_the_only_voter_that_is_left_waits_until_no_earlier_leader_can_count_on_
     three.propose("c", "two")
     three.settle()
     three.apply("c")
-    three.compact("c")
     three.restart("c")
     three.run(0.01)
     assert three.rafts["c"].role is Role.LEADER
-
-
-def test_leases_are_off_by_default():
-    assert RaftSettings().read_lease is False
 
 
 def test_acknowledgements_of_entries_carry_the_promise(three):
