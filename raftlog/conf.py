@@ -132,12 +132,10 @@ class Settings:
     max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
     # How long a read, a commit or a command waits for the node, a leader and its outcome.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
-    # Lease-based linearizable reads. A node then grants no vote within election_timeout of hearing from the leader.
-    read_lease: bool = _option(False)
+    # Whether queries may rely on read leases instead of messages. They need a clock that only Linux has.
+    leases: bool = _option(sys.platform == "linux")
     # How old reads may be. 0: fresh reads. inf: this host's database as it is, even without a node or a leader.
     max_staleness: float = _option(0.0, 0, float("inf"), "seconds")
-    # How old the reads after the first of a request or task may be. The default is 0 if a query cache is installed.
-    max_later_query_staleness: float = _option(1.0, 0, 1, "seconds")
     # Alias in STORAGES for backups and archived entries; "": none.
     backup_storage: str = _option("")
     # Bearer token for reading the metrics from other hosts. If empty, only this host can read them.
@@ -235,12 +233,6 @@ def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
         raise SettingsError(error.problems) from None
 
 
-def query_caches() -> list[str]:
-    """Return the installed apps that cache query results, where one stale row would stay until it changes again."""
-    installed = django_settings.INSTALLED_APPS if django_settings.configured else ()
-    return sorted({app.partition(".")[0] for app in installed} & {"cachalot", "cacheops"})
-
-
 def _is_postgresql(alias: str) -> bool:
     """Return whether `alias` uses one of raftlog's PostgreSQL engines, without importing it."""
     if not django_settings.configured:
@@ -312,8 +304,6 @@ class _Reader:
             values["election_timeout"] = POSTGRESQL_ELECTION_TIMEOUT
         if "HEARTBEAT_INTERVAL" not in self.raw:
             values["heartbeat_interval"] = min(0.1, values["election_timeout"] / 5)
-        if "MAX_LATER_QUERY_STALENESS" not in self.raw and query_caches():
-            values["max_later_query_staleness"] = 0.0
         for name in ("tls_certificate", "tls_key", "tls_ca"):
             path = self._typed(name.upper(), _PATH, None)
             values[name] = Path(path) if path else None
@@ -502,9 +492,9 @@ def _derived(sources: Sequence[str | bytes], cluster: str) -> list[bytes]:
 
 def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
     """Yield (code, key, message, hint) for values that conflict with each other."""
-    if settings.read_lease and sys.platform != "linux":
-        message = "RAFTLOG['READ_LEASE'] requires a clock that keeps running during suspend, which only Linux has."
-        yield "E004", "READ_LEASE", message, "Remove it. Linearizable reads then contact the followers instead."
+    if settings.leases and sys.platform != "linux":
+        message = "RAFTLOG['LEASES'] requires a clock that keeps running during suspend, which only Linux has."
+        yield "E004", "LEASES", message, "Remove it. Each query then asks the leader instead."
     limit = settings.election_timeout / 3
     if settings.heartbeat_interval > limit + 1e-9:
         message = (

@@ -17,10 +17,11 @@ from django.core.exceptions import ImproperlyConfigured, SuspiciousFileOperation
 from django.core.files import File
 from django.core.files.storage import FileSystemStorage
 
-from raftlog.backends.freshness import Freshness
+from raftlog.backends import freshness
 from raftlog.client import effects, propose, uploads
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import InsideTransaction
+from raftlog.runtime.table_marks import UPLOADS
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.files.change import CHUNK_BYTES, TEMPORARY, FileChange, name_error
 
@@ -246,8 +247,9 @@ def _wait_until_fresh() -> None:
     """Rule: fresh reads."""
     if runs_command():
         raise _in_command()
-    if not (is_applying() or (freshness := Freshness()).is_recent() or _is_test()):
-        freshness.wait(log_for(propose.limits().alias))
+    log = log_for(propose.limits().alias)
+    if not (is_applying() or freshness.is_fresh(log, lambda lease: UPLOADS) or _is_test()):
+        freshness.wait(log)
 
 
 def _in_command() -> InsideTransaction:

@@ -13,8 +13,8 @@ from django.core.checks import CheckMessage
 from django.db import connections
 
 from raftlog.backends import ENGINES
-from raftlog.checks import check, error, warning
-from raftlog.conf import Settings, query_caches
+from raftlog.checks import check, error
+from raftlog.conf import Settings
 
 
 @check(raftlog_engine=True)
@@ -54,11 +54,3 @@ def check_view_migrations(settings: Settings) -> Iterator[CheckMessage]:
         message = f"django-db-views would skip the views in these migrations: {', '.join(skipped)}."
         hint = f"Replace {stock!r} with {engine!r} in them, and in the keys of any view_definition."
         yield error("E023", message, hint)
-
-
-@check(raftlog_engine=True, multi_node=True)
-def check_query_caches(settings: Settings) -> Iterator[CheckMessage]:
-    """W017: a query cache is installed, and a query may return a row whose cache entry has been invalidated."""
-    if (names := query_caches()) and (settings.max_staleness or settings.max_later_query_staleness):
-        message = f"{' and '.join(names)} may cache a row that another host has just changed, and keep it."
-        yield warning("W017", message, "Set RAFTLOG['MAX_STALENESS'] and RAFTLOG['MAX_LATER_QUERY_STALENESS'] to 0.")

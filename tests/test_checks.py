@@ -10,7 +10,7 @@ from django.db import connections, models
 from django.test import override_settings
 from django.test.utils import isolate_apps
 
-from raftlog import checks, package_checks
+from raftlog import checks
 from raftlog.files import ReplicatedStorage
 
 MEMBERS = {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}
@@ -166,15 +166,3 @@ def test_a_database_that_every_user_may_open_gives_a_warning_before_deployment(o
     path.chmod(mode)
     options["NAME"] = path
     assert ids(checks.check_database_mode(None)) == expected
-
-
-@pytest.mark.parametrize(
-    ("options", "expected"),
-    [({}, []), ({"MAX_LATER_QUERY_STALENESS": 1}, ["raftlog.W017"]), ({"MAX_STALENESS": 5}, ["raftlog.W017"])],
-)
-def test_a_query_cache_makes_every_query_fresh_or_gets_a_warning(options, expected, settings, monkeypatch):
-    monkeypatch.setattr(checks, "_has_raftlog_engine", lambda alias: True)
-    settings.RAFTLOG = TWO_NODES | options
-    assert package_checks.check_query_caches(None) == []
-    monkeypatch.setattr("django.conf.settings.INSTALLED_APPS", ["cachalot.apps.CachalotConfig"])
-    assert ids(package_checks.check_query_caches(None)) == expected

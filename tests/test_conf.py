@@ -1,6 +1,7 @@
 """RAFTLOG is read with defaults, and every mistake in it is named with its key and its fix."""
 
 import stat
+import sys
 from pathlib import Path
 
 import pytest
@@ -178,15 +179,15 @@ def test_backups_and_archives_need_a_storage():
 
 
 def test_invalid_options_for_reads_are_refused(monkeypatch):
-    raw = {"READ_LEASE": True, "MAX_STALENESS": float("inf")}
+    raw = {"LEASES": False, "MAX_STALENESS": float("inf")}
     settings = conf.load_settings(raw)
-    assert (settings.read_lease, settings.max_staleness) == (True, float("inf"))
-    assert conf.load_settings({}).read_lease is False
-    for raw in ({"READ_LEASE": 1}, {"MAX_STALENESS": -1}, {"MAX_STALENESS": None}):
+    assert (settings.leases, settings.max_staleness) == (False, float("inf"))
+    assert conf.load_settings({}).leases is (sys.platform == "linux")
+    for raw in ({"LEASES": 1}, {"MAX_STALENESS": -1}, {"MAX_STALENESS": None}):
         (problem,) = conf.find_problems(raw)
         assert problem.key in raw
     monkeypatch.setattr("sys.platform", "darwin")
-    (problem,) = conf.find_problems({"READ_LEASE": True})
+    (problem,) = conf.find_problems({"LEASES": True})
     assert "only Linux" in problem.message
 
 

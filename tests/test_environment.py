@@ -18,12 +18,12 @@ def export(monkeypatch, settings):
 def test_variables_override_the_dictionary(export, settings, tmp_path):
     settings.RAFTLOG = {"NODE_ID": "a", "CLUSTER": "shop", "BACKUP_KEEP": 3}
     export(NODE_ID="b", MEMBERS="a=wss://h1:1, b=wss://h2:2,", DATA_DIR=tmp_path, BIND=":9", BACKUP_KEEP="")
-    export(SECRET_KEYS=f"{'n' * 16},{'o=' * 16}", READ_LEASE="True", MAX_STALENESS="inf", SEGMENT_BYTES=1 << 20)
+    export(SECRET_KEYS=f"{'n' * 16},{'o=' * 16}", LEASES="False", MAX_STALENESS="inf", SEGMENT_BYTES=1 << 20)
     found = conf.load_settings()
     assert (found.node_id, found.cluster, found.backup_keep, found.data_dir) == ("b", "shop", 3, tmp_path)
     assert (found.members, found.bind) == ({"a": "wss://h1:1", "b": "wss://h2:2"}, ("0.0.0.0", 9))
     assert found.secret_keys == [b"n" * 16, b"o=" * 16]
-    assert (found.read_lease, found.max_staleness, found.segment_bytes) == (True, float("inf"), 1 << 20)
+    assert (found.leases, found.max_staleness, found.segment_bytes) == (False, float("inf"), 1 << 20)
     assert conf.load_settings({}).node_id == "node1"
 
 
@@ -37,7 +37,7 @@ def test_every_simple_key_can_be_exported(export):
     ("key", "text", "message"),
     [
         ("SEGMENT_BYTES", "64M", "RAFTLOG_SEGMENT_BYTES is '64M'. Use a whole number"),
-        ("READ_LEASE", "maybe", "RAFTLOG_READ_LEASE is 'maybe'. Use true or false"),
+        ("LEASES", "maybe", "RAFTLOG_LEASES is 'maybe'. Use true or false"),
         ("MEMBERS", "ws://h:1", "RAFTLOG_MEMBERS is 'ws://h:1'. Use the form a=value"),
         ("MEMBERS", "node1=ws://h:1,node1=ws://h:2", "each name once"),
         ("MEMBERS", "node1=http://h:1", "RAFTLOG_MEMBERS['node1'] is 'http://h:1'"),

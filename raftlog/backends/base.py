@@ -79,12 +79,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     def _begin_work(self) -> None:
         # Connections that are not replicated have no interceptor.
         if hasattr(self.connection, "interceptor"):
-            self.local_transaction.freshness.begin_work()
-
-    def reads_confirmed(self, as_of: float) -> None:
-        self.ensure_connection()
-        self.fetch_open_results()
-        self.local_transaction.freshness.confirmed(as_of)
+            self.local_transaction.starts_work = True
 
     def may_have_snapshot(self) -> bool:
         return self.connection is not None and self.local_transaction.state not in (State.IDLE, State.BEGUN)

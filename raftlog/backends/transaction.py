@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 
-from raftlog.backends.freshness import Freshness
+from raftlog.backends import freshness
+from raftlog.backends.freshness import ReadTables
 from raftlog.client import effects
 from raftlog.client.exceptions import (
     DatabaseLocked,
@@ -24,7 +25,6 @@ from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
 from raftlog.exceptions import NotProposed
 from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
 from raftlog.state_machine.transactions import fragments
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.state_machine.transactions.write_set import (
@@ -58,7 +58,9 @@ class BaseTransaction(ABC):
 
     def __init__(self, log: TransactionLog, *, max_bytes: int) -> None:
         self.log = log
-        self.freshness = Freshness()
+        # Whether the next statement is the first of a request, task or transaction. A result that an earlier one has
+        # left open must not keep it on an old snapshot.
+        self.starts_work = True
         self.max_bytes = max_bytes
         # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
         self.manual = False
@@ -80,32 +82,31 @@ class BaseTransaction(ABC):
 
     # Fresh reads
 
-    def wait_until_fresh(self, *, writes: bool = False) -> None:
+    def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> None:
         """Call this before a statement chooses its snapshot, without the host's write lock (rule: fresh reads).
 
         Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
         """
-        if self.log.is_inline or self.freshness.is_recent():
+        if self.log.is_inline:
             return
-        starts_work = self.freshness.starts_work
-        if self._is_fresh_anyway():
-            self.freshness.confirmed(clock.monotonic())
-        else:
-            try:
-                self._wait_for_confirmation()
-            except ReadNotConfirmed as error:
-                if writes:
-                    raise TransactionNotProposed(f"nothing was done: {error}") from error
-                raise
-        if starts_work:
+        if self.starts_work and not freshness.allowed_staleness():
+            self.starts_work = False
             self.read_ahead()
+        if self._is_fresh_anyway() or freshness.is_fresh(self.log, read_tables):
+            return
+        try:
+            self._wait_for_confirmation()
+        except ReadNotConfirmed as error:
+            if writes:
+                raise TransactionNotProposed(f"nothing was done: {error}") from error
+            raise
 
     def _is_fresh_anyway(self) -> bool:
         """Return whether a lock shows that this host has all commits."""
         return False
 
     def _wait_for_confirmation(self) -> None:
-        self.freshness.wait(self.log)
+        freshness.wait(self.log)
 
     def read_ahead(self) -> None:  # noqa: B027
         """Fetch the rest of every open result that would keep the next statement on an old snapshot."""

@@ -1,4 +1,4 @@
-"""Tracks requests, so that `raft drain` can wait for them, and threads that work for them get fresh reads.
+"""Tracks requests, so that `raft drain` can wait for them.
 
 Each request holds a shared lock on a file in the data directory. The lock belongs to the request's thread, under ASGI
 as well as WSGI, so it also ends with that thread or process if Django never reports the end of the request.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import fcntl
 import functools
-import math
 import os
 import threading
 from pathlib import Path
@@ -22,11 +21,9 @@ from django.urls import get_urlconf
 from raftlog.client import open_requests
 from raftlog.client.request_name import NO_PATTERN, request_name
 from raftlog.conf import load_settings
-from raftlog.runtime import clock
 from raftlog.storage.markers import DRAINED, END_STREAMS, REQUESTS, is_marked
 
 _this_thread = threading.local()
-_newest_at = -math.inf  # when the newest request of this process began, in monotonic seconds
 
 
 class _Request:
@@ -78,14 +75,13 @@ def _path() -> Path:
 
 
 def _begin(environ: Any = None, scope: Any = None, **_: Any) -> None:
-    global _newest_at
     if scope:
         request = _Request(scope.get("method", ""), scope.get("path", "").removeprefix(get_script_prefix(scope)))
     else:
         environ = environ or {}
         path_info = environ.get("PATH_INFO", "").encode("latin-1", "replace").decode(errors="replace")
         request = _Request(environ.get("REQUEST_METHOD", ""), path_info)
-    _this_thread.request, _newest_at = request, clock.monotonic()
+    _this_thread.request = request
 
 
 def _end(**_: Any) -> None:
@@ -98,15 +94,6 @@ def current_request() -> object:
     if request := getattr(_this_thread, "request", None):
         request.note_urlconf()
     return request
-
-
-def newest_request_at() -> float:
-    """Return when the newest request began that this thread may be working for, in monotonic seconds.
-
-    A thread of a pool cannot know which request has given it a task, so every request of the process counts. The result
-    is -inf in a request's own thread, whose connections Django tells of the start.
-    """
-    return -math.inf if hasattr(_this_thread, "request") else _newest_at
 
 
 def has_requests(data_dir: Path) -> bool:

@@ -26,7 +26,9 @@ from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
 from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.runtime import forks
+from raftlog.runtime.lease_page import Lease
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
+from raftlog.runtime.table_marks import UPLOADS
 from raftlog.state_machine.failures import proposal_failure, refusal_of
 from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
 from raftlog.state_machine.transactions.write_set import WriteSet
@@ -134,13 +136,22 @@ class NodeLog:
                 f"nothing can be read yet: this host's node has not created the database file {path}: {why}"
             ) from error
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return confirm(max_age, self.timeout, is_chosen=is_chosen).as_of
+    def read_lease(self) -> Lease | None:
+        try:
+            return propose.current_session().proposer.read_lease()
+        except NodeUnavailable:  # confirm_reads() reports it
+            return None
+
+    def confirm_reads(self, max_age: float) -> None:
+        confirm(max_age, self.timeout, accepts_lease=not max_age)
 
     def read_index(self) -> int:
-        return confirm(0.0, self.timeout, is_chosen=False).up_to
+        return confirm(0.0, self.timeout).up_to
 
     def confirm_primary(self) -> int:
+        lease = self.read_lease()
+        if lease is not None and lease.epoch and not lease.marks & UPLOADS:
+            return lease.epoch
         return confirm_primary(self.timeout)
 
     @forks.using_node

@@ -59,19 +59,12 @@ class Limits(NamedTuple):
     timeout: float
     max_command_bytes: int
     max_staleness: float
-    max_later_query_staleness: float
 
 
 @functools.cache
 def limits() -> Limits:
     settings = load_settings()
-    return Limits(
-        settings.database,
-        settings.proposal_timeout,
-        settings.max_command_bytes,
-        settings.max_staleness,
-        settings.max_later_query_staleness,
-    )
+    return Limits(settings.database, settings.proposal_timeout, settings.max_command_bytes, settings.max_staleness)
 
 
 @receiver(setting_changed)

@@ -44,10 +44,11 @@ class _Request(PendingAnswer[Confirmed | Exception]):
 
 
 class ReadRounds:
-    """The read requests of one process to one proposer. Thread-safe."""
+    """The read requests of one process to one proposer. Thread-safe. `accepts_lease` is as for Proposer.read()."""
 
-    def __init__(self, proposer: Proposer) -> None:
+    def __init__(self, proposer: Proposer, accepts_lease: bool = False) -> None:
         self.proposer = proposer
+        self._read = partial(proposer.read, accepts_lease=True) if accepts_lease else proposer.read
         # Whether no other host can have committed anything. Only a HostProposer can tell.
         self.is_alone = getattr(proposer, "is_alone", bool)
         # The newest answer, if any, for recent(). _end() changes it with the lock held.
@@ -139,7 +140,7 @@ class ReadRounds:
         """Send the request, if any, and those that follow it if the node refuses immediately."""
         while request is not None:
             try:
-                self.proposer.read(max(request.deadline - request.as_of, 0.001), partial(self._answered, request))
+                self._read(max(request.deadline - request.as_of, 0.001), partial(self._answered, request))
                 return
             except NodeUnavailable as error:
                 request = self._end(request, not_confirmed(str(error)))
@@ -178,40 +179,40 @@ def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
     return answer
 
 
-# Caches the ReadRounds of the newest proposer. Threads that race to create it may get one each, which costs a request.
-_rounds_of = lru_cache(maxsize=1)(ReadRounds)
+# Caches the newest proposer's ReadRounds. Threads that race to create them may get one each, which costs a request.
+_rounds_of = lru_cache(maxsize=2)(ReadRounds)
 # A forked child starts afresh, because the answers to pending requests go to the parent.
 forks.in_child(_rounds_of.cache_clear)
 
 
-def current_rounds() -> ReadRounds:
+def current_rounds(*, accepts_lease: bool = False) -> ReadRounds:
     """Return this process's ReadRounds. Raises ReadNotConfirmed if the process cannot have a node."""
     try:
         proposer: Any = propose.current_session().proposer
         # Tests may have several hosts in one process (raftlog.testing.cluster). Each confirms its own reads.
-        return _rounds_of(getattr(proposer, "of_this_thread", proposer))
+        return _rounds_of(getattr(proposer, "of_this_thread", proposer), accepts_lease)
     except NodeUnavailable as error:
         raise not_confirmed(str(error)) from error
 
 
 @forks.using_node
-def confirm(max_age: float, timeout: float, *, is_chosen: bool) -> Confirmed:
+def confirm(max_age: float, timeout: float, *, accepts_lease: bool = False) -> Confirmed:
     """See TransactionLog.confirm_reads(). Waits for `timeout` seconds, and longer while a long entry is applied."""
     rounds = None
     try:
-        rounds = current_rounds()
+        rounds = current_rounds(accepts_lease=accepts_lease)
         while True:
             asked_at = clock.monotonic()
             try:
                 return rounds.confirm(max_age, timeout)
             except ReadNotConfirmed:
                 has_waited = clock.monotonic() - asked_at >= timeout / 2
-                if is_chosen or not has_waited or not rounds.proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
+                if max_age or not has_waited or not rounds.proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):
                     raise
     except ReadNotConfirmed as error:
         if isinstance(error.__cause__, propose.NodeOffLimits):
             return Confirmed(0, clock.monotonic())  # a test module that reads at import gets the local rows
         effects.note_failure(error)
-        if is_chosen and rounds is not None:
+        if max_age and rounds is not None:
             raise rounds.too_stale(max_age, error) from error
         raise

@@ -22,7 +22,7 @@ from django.db.utils import DatabaseError
 from raftlog.client import propose
 from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.node_log import log_for
-from raftlog.client.read_rounds import Confirmed, current_rounds, not_confirmed
+from raftlog.client.read_rounds import current_rounds, not_confirmed
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import InsideTransaction
 from raftlog.runtime import clock, forks, staleness
@@ -88,6 +88,11 @@ def see(alias: str, index: int, deadline: float, what: str) -> None:
         pause = min(2 * pause, LAST_PAUSE)
 
 
+def _fetch_open_results(alias: str) -> None:
+    """An unfinished query would keep this thread's connection on an old snapshot."""
+    port_of(connections[alias]).fetch_open_results()
+
+
 @forks.using_node
 def catch_up_if_possible() -> None:
     """Wait briefly for this host to be up to date, before local reads that must also work during an outage."""
@@ -138,7 +143,8 @@ class Barrier(contextlib.ContextDecorator):
             return
         rounds = current_rounds()
         try:
-            self._see(alias, rounds.confirm(self._seconds, self._timeout))
+            rounds.confirm(self._seconds, self._timeout)
+            _fetch_open_results(alias)
         except ReadNotConfirmed as error:
             if not self._seconds:
                 raise
@@ -154,20 +160,13 @@ class Barrier(contextlib.ContextDecorator):
             return
         rounds = await asyncio.to_thread(current_rounds)
         try:
-            confirmed = rounds.recent(self._seconds, self._timeout) or await rounds.wait_async(self._timeout)
-            await sync_to_async(self._see)(alias, confirmed)
+            if rounds.recent(self._seconds, self._timeout) is None:
+                await rounds.wait_async(self._timeout)
+            await sync_to_async(_fetch_open_results)(alias)
         except ReadNotConfirmed as error:
             if not self._seconds:
                 raise
             raise rounds.too_stale(self._seconds, error) from error
-
-    def _see(self, alias: str, confirmed: Confirmed) -> None:
-        """Make this thread's connection see the confirmed state."""
-        port = port_of(connections[alias])
-        if self._seconds:
-            port.fetch_open_results()
-        else:
-            port.reads_confirmed(confirmed.as_of)
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function or coroutine function so that each call runs in such a block."""
@@ -202,8 +201,8 @@ def linearizable(function: Function | None = None, *, timeout: float | None = No
     def report(): ...
     ```
 
-    Requests, tasks and transactions start this way by default. Use it in the middle of such work, in an endless loop,
-    or on a site that sets `RAFTLOG["MAX_STALENESS"]`.
+    Every query does that by default, but may rely on a lease, and therefore on the rates of the hosts' clocks. This
+    always asks the leader. Use it if you cannot trust the clocks, or on a site that sets `RAFTLOG["MAX_STALENESS"]`.
 
     Args:
         function: The function or coroutine function to decorate.

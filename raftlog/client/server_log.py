@@ -30,8 +30,11 @@ class ServerLog(NodeLog):
     def confirm_primary(self) -> int:
         return self._primary_rounds.wait(self.timeout).up_to
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return self._rounds.confirm(max_age, self.timeout).as_of
+    def read_lease(self) -> None:
+        """Commands write what they have read, so they do not rely on a clock."""
+
+    def confirm_reads(self, max_age: float) -> None:
+        self._rounds.confirm(max_age, self.timeout)
 
     def wake_node(self) -> None:
         """Do nothing, because the caller is a thread of the running node."""

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import Any, Protocol
 
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.runtime.lease_page import Lease
 from raftlog.state_machine.transactions.applier import BaseApplier
 from raftlog.state_machine.transactions.certify import ApplyResult
 from raftlog.state_machine.transactions.write_set import WriteSet
@@ -57,22 +57,29 @@ class TransactionLog(Protocol):
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
+    def read_lease(self) -> Lease | None:
+        """Return this host's read lease if it holds one now. Sends no message (rule: read leases)."""
+
+    def confirm_reads(self, max_age: float) -> None:
         """Wait until this host has every row that was committed `max_age` seconds before this call.
 
-        Returns the monotonic time as of which it has them all. Do not call this while holding the host's write lock.
-
-        Raises ReadNotConfirmed, or TooStale if the application chose `max_age` (rule: fresh reads).
+        Do not call this while holding the host's write lock. Raises ReadNotConfirmed, or TooStale if `max_age` is not 0
+        (rule: fresh reads).
         """
 
     def read_index(self) -> int:
-        """Like confirm_reads(0.0), but return an index that covers all earlier commits, or 0 without other hosts."""
+        """Like confirm_reads(0.0), without relying on a lease.
+
+        Returns an index that covers all earlier commits, or 0 without other hosts.
+        """
 
     def confirm_primary(self) -> int:
         """Return the epoch whose primary has every commit that any host can have seen, or 0 if none is known to.
 
-        Like read_index(), it confirms that the leader still leads, and waits for this host's files. It does not wait
-        for this host's rows. After 0, the caller needs a read index. Raises ReadNotConfirmed (rule: primary first).
+        It confirms that the leader still leads, if possible by this host's lease, and waits for this host's files. It
+        does not wait for this host's rows.
+
+        After 0, the caller needs a read index. Raises ReadNotConfirmed (rule: primary first).
         """
 
     def wake_node(self) -> None:
@@ -115,8 +122,11 @@ class InlineLog:
     def make_database(self, path: str) -> None:
         raise NotImplementedError("an inline log creates no database file: this call is a bug in raftlog")
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return math.inf  # there is no other host
+    def read_lease(self) -> Lease | None:
+        return None
+
+    def confirm_reads(self, max_age: float) -> None:
+        """There is no other host."""
 
     def read_index(self) -> int:
         return 0

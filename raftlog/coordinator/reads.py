@@ -26,9 +26,10 @@ RETRY_INTERVAL = 0.02  # seconds before a refused read is retried
 class _Read(NamedTuple):
     deadline: float
     done: ReadDone
+    accepts_lease: bool
     # Whether it is for a transaction on PostgreSQL's primary. It then needs only this host's files, and `done` gets
     # Raft.leader_epoch instead of the index.
-    is_for_primary: bool = False
+    is_for_primary: bool
 
 
 class Reads:
@@ -47,14 +48,16 @@ class Reads:
         self.waiting_for_apply: list[tuple[int, int, _Read]] = []
         self.waiting_for_files: list[tuple[int, _Read]] = []  # likewise for those that need no rows, in any order
 
-    def request(self, deadline: float, done: ReadDone, now: float, *, is_for_primary: bool = False) -> None:
-        self._ask(_Read(deadline, done, is_for_primary), now)
+    def request(
+        self, deadline: float, done: ReadDone, now: float, *, accepts_lease: bool = False, is_for_primary: bool = False
+    ) -> None:
+        self._ask(_Read(deadline, done, accepts_lease, is_for_primary), now)
 
     def _ask(self, read: _Read, now: float) -> None:
         request_id = self._next_id
         self._next_id += 1
         self._asked[request_id] = read
-        self._raft.request_read(request_id, now)
+        self._raft.request_read(request_id, now, accepts_lease=read.accepts_lease)
 
     def confirmed(self, reads: Iterable[tuple[int, int]], now: float) -> Callbacks:
         """Process Ready.reads: complete each read, or queue it for its index or for a retry."""

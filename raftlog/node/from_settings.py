@@ -22,7 +22,7 @@ def raft_settings(settings: Settings) -> RaftSettings:
         commit_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
         batch_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
         max_uncommitted_bytes=settings.max_uncommitted_bytes,
-        read_lease=settings.read_lease,
+        read_lease=settings.leases,
     )
 
 

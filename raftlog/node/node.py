@@ -60,6 +60,7 @@ from raftlog.state_machine import features
 from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.metadata.position import check_position
+from raftlog.state_machine.transactions.changed_tables import marks_of_transaction
 from raftlog.state_machine.validation import check_entry
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
@@ -336,6 +337,7 @@ class Node:
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
         if isinstance(machine, DatabaseStateMachine):
             service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings), commands=registry)
+            service.state.lease.marks_of_transaction = marks_of_transaction
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 

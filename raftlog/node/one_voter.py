@@ -29,6 +29,7 @@ from raftlog.log_fields import log_fields
 from raftlog.node.activity import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.runtime import clock, forks
+from raftlog.runtime.lease_page import Lease
 from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.runtime.server import RaftServer
 from raftlog.storage.data_directory import METADATA
@@ -128,12 +129,12 @@ class HostProposer:
             node = self._node
         return (node.service if node is not None else self._client).is_being_applied(key, timeout)
 
-    def read(self, timeout: float, done: ReadDone) -> None:
+    def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
         with self._changed:
             is_away = self._supervisor is None
         if is_away and self._is_for_raft_run():
-            self._client.read(timeout, done)
+            self._client.read(timeout, done, accepts_lease=accepts_lease)
             return
         deadline = clock.monotonic() + timeout
 
@@ -153,6 +154,10 @@ class HostProposer:
             self._client.confirm_primary(timeout, done)
         else:
             done(0, "")
+
+    def read_lease(self) -> Lease | None:
+        """See ports.Proposer. A node in this process is too short-lived to need one."""
+        return self._client.read_lease()
 
     def _read_here_or_away(self, timeout: float, done: ReadDone) -> None:
         def counted(index: int, reason: str) -> None:

@@ -159,10 +159,10 @@ class NodeRequests:
 
     def read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
         """A deferred request: `done` is called later, once the leader has confirmed the index."""
-        timeout = float(arguments.get("timeout", 5.0))
         self._server.read_here(
-            timeout,
+            float(arguments.get("timeout", 5.0)),
             lambda index, reason: done({"index": index, "reason": reason}),
+            accepts_lease=bool(arguments.get("accepts_lease")),
             is_for_primary=bool(arguments.get("is_for_primary")),
         )
 

@@ -50,6 +50,7 @@ from raftlog.runtime import clock, ports
 from raftlog.runtime.apply_pace import ApplyPace
 from raftlog.runtime.deferred import DeferredCalls, run
 from raftlog.runtime.files import FileProgress
+from raftlog.runtime.lease_publisher import LeasePublisher
 from raftlog.runtime.log_writer import Impairment, LogWriter
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.ports import PeerMessage
@@ -100,6 +101,7 @@ class ConsensusState(LogWriter):
         # Raises InvalidEntry for a payload that must not be appended. node/node.py sets it before the threads start.
         self.check_entry: Callable[[bytes], object] = client_header
         self.apply_pace = ApplyPace()
+        self.lease = LeasePublisher(raft, monitor.monotonic)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The
@@ -199,14 +201,20 @@ class ConsensusState(LogWriter):
             deferred += self.process_ready(now)
         run(deferred)
 
-    def read(self, deadline: float, done: ReadDone, *, is_for_primary: bool = False) -> None:
+    def read(
+        self, deadline: float, done: ReadDone, *, accepts_lease: bool = False, is_for_primary: bool = False
+    ) -> None:
         """Ask for an index that is safe to read at, or for the leader's epoch. Monitor: takes it."""
         with self.monitor:
             now = self.monitor.monotonic()
             if self.not_serving:
                 deferred: DeferredCalls = [(done, 0, self.not_serving)]
             else:
-                self.coordinator.reads.request(deadline, done, now, is_for_primary=is_for_primary)
+                if accepts_lease:  # its process may not have the page yet
+                    self.lease.page.want(now)
+                self.coordinator.reads.request(
+                    deadline, done, now, accepts_lease=accepts_lease, is_for_primary=is_for_primary
+                )
                 deferred = self.process_ready(now, wake=self.peers)
         run(deferred)
 
@@ -265,8 +273,10 @@ class ConsensusState(LogWriter):
         `wake` lists additional peers for which a message may be due.
         """
         raft, proposals, coordinator = self.raft, self.proposals, self.coordinator
+        self.lease.note_demand(now)
         while (ready := raft.take_ready(self.monitor.monotonic())).hard_state is not None:
             self.save_hard_state()
+        self.lease.publish(now)
         last_index = raft.log.last_index
         self.measures.note(ready, now)
         answers = self._route(*ready.replies) if ready.replies else []
@@ -420,6 +430,7 @@ class ConsensusState(LogWriter):
         """Tell every thread to exit, and fail every waiting call. Monitor: takes it."""
         with self.monitor:
             self.stopping = True
+            self.lease.give_up()
             deferred = self._end_callers(NodeUnavailable, text)
             timers = [self.election_timer_work, self.step_down_timer_work]
             conditions = [self.log_sync_work, self.apply_work, *timers, self.log_writer_idle, self.role_changed]

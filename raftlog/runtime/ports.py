@@ -23,6 +23,7 @@ from raftlog.coordinator.messages import (
 )
 from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
+from raftlog.runtime.lease_page import Lease
 
 # Peer messages that are not part of Raft: forwarding proposals to the leader
 
@@ -220,13 +221,18 @@ class Proposer(Protocol):
         For LONG_ENTRY, return whether the node is applying an entry that takes long, or has just finished one.
         """
 
-    def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
+    def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         """Ask for an index that is safe to read at. Does not wait.
 
         This host's database has the rows of that index, which covers everything that was committed before this call.
         `done(index, "")` or `done(0, reason)` is called once, from any thread, perhaps during this call. Raises
         NodeUnavailable.
+
+        With `accepts_lease`, the node may rely on its read lease, and therefore on clocks. It also asks for one.
         """
+
+    def read_lease(self) -> Lease | None:
+        """Return this host's read lease if it holds one now. Does not block, and sends no message."""
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.

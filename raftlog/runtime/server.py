@@ -37,6 +37,7 @@ from raftlog.runtime.apply import OnApplied, StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
 from raftlog.runtime.event_fields import event_fields
+from raftlog.runtime.lease_page import Lease
 from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import Peer
@@ -168,6 +169,7 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         if not self.failed.is_set():
             self._drain_write_lock(min(DRAIN_TIMEOUT, timeout / 3))
+            self._release_lease(min(deadline, self.state.monitor.monotonic() + self.state.raft.settings.vote_hold))
             self._hand_over(min(deadline, self.state.monitor.monotonic() + 2 * self._election_timeout))
         self._calls.put(None)
         self.state.stop("the node is stopping")
@@ -189,6 +191,14 @@ class RaftServer:
             while (now := state.monitor.monotonic()) < deadline:
                 if not state.coordinator.claims.open:
                     return
+                state.role_changed.wait_until(now + DRAIN_INTERVAL)
+
+    def _release_lease(self, deadline: float) -> None:
+        """Wait until the leader has heard of the release, or commits would wait for the lease. Monitor: takes it."""
+        state = self.state
+        with state.monitor:
+            state.lease.give_up()
+            while state.raft.is_granted_lease and (now := state.monitor.monotonic()) < deadline:
                 state.role_changed.wait_until(now + DRAIN_INTERVAL)
 
     def _hand_over(self, deadline: float) -> None:
@@ -380,20 +390,27 @@ class RaftServer:
                 is_committed = state.proposals.is_committed(key)
         return is_committed and self.is_applying()
 
-    def read(self, timeout: float, done: ReadDone) -> None:
+    def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
-        self._calls.put(lambda: self.state.read(deadline, done))
+        self._calls.put(lambda: self.state.read(deadline, done, accepts_lease=accepts_lease))
 
     def confirm_primary(self, timeout: float, done: ReadDone) -> None:
         self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout
-        self._calls.put(lambda: self.state.read(deadline, done, is_for_primary=True))
+        self._calls.put(lambda: self.state.read(deadline, done, accepts_lease=True, is_for_primary=True))
 
-    def read_here(self, timeout: float, done: ReadDone, *, is_for_primary: bool = False) -> None:
+    def read_here(
+        self, timeout: float, done: ReadDone, *, accepts_lease: bool = False, is_for_primary: bool = False
+    ) -> None:
         """Like read(), but in the calling thread, which may block and may call `done` itself. Monitor: takes it."""
         self._refuse_if_stopping()
-        self.state.read(self.state.monitor.monotonic() + timeout, done, is_for_primary=is_for_primary)
+        deadline = self.state.monitor.monotonic() + timeout
+        self.state.read(deadline, done, accepts_lease=accepts_lease, is_for_primary=is_for_primary)
+
+    def read_lease(self) -> Lease | None:
+        """See ports.Proposer. Monitor: not needed."""
+        return self.state.lease.page.read()
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""

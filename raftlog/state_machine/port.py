@@ -176,9 +176,6 @@ class BackendPort:
     def rule_out_conflicts(self) -> None:
         """Take the locks that an optimistic transaction has gone without, or raise its conflict now."""
 
-    def reads_confirmed(self, as_of: float) -> None:
-        """This host has every row committed by `as_of` (monotonic), so the next query need not ask the leader."""
-
     def may_have_snapshot(self) -> bool:
         """Return False if the open transaction has certainly not chosen the state that it reads yet."""
         return True

@@ -176,8 +176,11 @@ class Inline:
             return Outcome(key, UNKNOWN, 0, msgspec.msgpack.encode((type(failure).__name__, str(text))))
         return self._results[key]
 
-    def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
+    def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         done(self._last_index, "")
+
+    def read_lease(self) -> None:
+        return None
 
     def find(self, key: bytes) -> Outcome | None:
         return self._results.get(key)

@@ -33,6 +33,7 @@ from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
 from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
 from raftlog.runtime import clock, forks
 from raftlog.runtime.backoff import Backoff
+from raftlog.runtime.lease_page import Lease
 from raftlog.runtime.ports import LONG_ENTRY, NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome
 from raftlog.transport.client_calls import LOST, PendingRequest, Proposal, call, end, may_be_restarting, unreachable
 from raftlog.transport.client_messages import (
@@ -195,13 +196,13 @@ class NodeClient:
         except (NodeUnavailable, RequestFailed):
             return False
 
-    def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
+    def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
-        self._read(timeout, done, {"timeout": timeout})
+        self._read(timeout, done, {"timeout": timeout, "accepts_lease": accepts_lease})
 
     def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
-        self._read(timeout, done, {"timeout": timeout, "is_for_primary": True})
+        self._read(timeout, done, {"timeout": timeout, "accepts_lease": True, "is_for_primary": True})
 
     def _read(self, timeout: float, done: Callable[[int, str], None], arguments: dict[str, Any]) -> None:
         def answered(answer: RequestAnswer) -> None:
@@ -213,6 +214,12 @@ class NodeClient:
 
         message = Request(next(self._ids), "read_index", arguments)
         self._submit(message, PendingRequest(answered, clock.monotonic() + timeout, message))
+
+    def read_lease(self) -> Lease | None:
+        """See ports.Proposer. There is none before the node's first answer, or once the connection is lost."""
+        connection = self._connection
+        page = connection and connection.lease_page
+        return page.read() if page else None
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
         """Send a request without waiting for its answer. Without a connection it is dropped."""

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
+import struct
 from collections.abc import Callable
-from typing import TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.runtime import clock
+from raftlog.runtime.lease_page import LeasePage
 from raftlog.transport.framing import WebSocketClient
 from raftlog.transport.handshake import ClientHandshake, RemoteHello
 from raftlog.transport.message_socket import SEND_TIMEOUT, MessageSocket
-from raftlog.transport.streams import Target, TlsWire, block_by_slices, connect_socket
+from raftlog.transport.streams import RECEIVE_BYTES, Target, TlsWire, block_by_slices, connect_socket
 
 T = TypeVar("T")
 ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
+_DESCRIPTOR: Final = struct.Struct("i")
 
 
 class Connection(MessageSocket[T]):
@@ -30,6 +34,8 @@ class Connection(MessageSocket[T]):
         self._url = self._target.url(handshake.path)
         self._handshake = handshake
         self._client_tls = client_tls
+        # A node on this host passes it with its first answer (rule: read leases).
+        self.lease_page: LeasePage | None = None
 
     def open(self, timeout: float) -> RemoteHello:
         """Connect and authenticate. On failure, close the connection and raise TransportError or OSError."""
@@ -58,6 +64,20 @@ class Connection(MessageSocket[T]):
                 self.close(error.code, str(error))
             self.release()
             raise
+
+    def _receive_bytes(self, sock: socket.socket) -> bytes:
+        if self.lease_page is not None or self._target.scheme != "unix":
+            return sock.recv(RECEIVE_BYTES)
+        space, flags = socket.CMSG_SPACE(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
+        data, ancillary, _, _ = sock.recvmsg(RECEIVE_BYTES, space, flags)
+        for _, _, descriptors in ancillary:
+            for (descriptor,) in _DESCRIPTOR.iter_unpack(descriptors):
+                try:
+                    if self._session is not None:  # otherwise the sender has not proved that it is the node
+                        self.lease_page = LeasePage(descriptor)
+                finally:
+                    os.close(descriptor)
+        return data
 
     def _upgrade(self, tls: TlsWire | None, deadline: float, timeout_message: str) -> None:
         self._framing = websocket = WebSocketClient(self._url, tls)

@@ -2,6 +2,7 @@
 
 It carries the same handshake and frames as a WebSocket, prefixed with their length. Each connection's service thread
 reads the socket itself, and the thread that produces a reply writes it, so a request never passes through Daphne.
+The first reply also passes the file descriptor of the shared memory with the host's read lease.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import socket
 import stat
 import struct
 import threading
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -20,6 +22,7 @@ from typing import Final
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
+from raftlog.runtime.lease_page import LeasePage, new_descriptor
 from raftlog.runtime.threads import SetStatus
 from raftlog.transport.client_messages import ClientMessage
 from raftlog.transport.close_codes import GOING_AWAY, INTERNAL_ERROR
@@ -42,6 +45,7 @@ class LocalServer:
         self._inbound = inbound
         self._path = path
         self._listener: socket.socket | None = None
+        self._lease_descriptor = -1
 
     def listen(self) -> None:
         """Create the socket, accessible only to this user. Raises TransportError or OSError."""
@@ -52,6 +56,16 @@ class LocalServer:
         finally:
             os.umask(previous)
         self._listener.setblocking(True)  # whatever the project has passed to socket.setdefaulttimeout()
+        self._share_lease()
+
+    def _share_lease(self) -> None:
+        """The descriptor stays open for as long as this object, because a service thread may be about to pass it."""
+        state = self._inbound.service.state
+        if state.raft.settings.read_lease and (descriptor := new_descriptor()) >= 0:
+            weakref.finalize(self, os.close, descriptor)
+            self._lease_descriptor = descriptor
+            with state.monitor:
+                state.lease.move_to(LeasePage(descriptor))
 
     def start(self) -> None:
         threading.Thread(target=self._accept, name="raftlog-accept", daemon=True).start()
@@ -60,7 +74,8 @@ class LocalServer:
         while (listener := self._listener) is not None:
             try:
                 connection = LocalConnection(self._inbound, listener.accept()[0])
-                threading.Thread(target=connection.open, name="raftlog-handshake", daemon=True).start()
+                open_ = partial(connection.open, self._lease_descriptor)
+                threading.Thread(target=open_, name="raftlog-handshake", daemon=True).start()
             except (OSError, RuntimeError):  # closed, or out of resources, in which case the client reports the failure
                 clock.sleep(ACCEPT_PAUSE)
 
@@ -84,7 +99,7 @@ class LocalConnection:
         with suppress(AttributeError, OSError):  # only Linux has SO_PEERCRED
             self.service.pid = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
 
-    def open(self) -> None:
+    def open(self, lease_descriptor: int) -> None:
         """Authenticate the client and start its service thread."""
         inbound, timeout = self._inbound, self._inbound.handshake_timeout
         if inbound.service.state.stopping:  # so that the client knows that it has sent nothing
@@ -94,6 +109,7 @@ class LocalConnection:
             remote = self._socket.authenticate(
                 inbound.handshake(CLIENT), clock.monotonic() + timeout, f"the handshake took more than {timeout:g} s"
             )
+            self._socket.descriptor_to_pass = lease_descriptor
             stop = partial(self._socket.close, GOING_AWAY)
             inbound.service.start_thread(f"service-{remote.node_id}", self._serve, stop)
         except (OSError, TransportError, RuntimeError) as error:

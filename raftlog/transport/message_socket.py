@@ -6,6 +6,7 @@ Every error ends the connection, and the side that opened it reconnects. close_c
 from __future__ import annotations
 
 import socket
+import struct
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -37,6 +38,7 @@ class MessageSocket(Generic[T]):
         self._session: Session[T] | None = None  # set after the handshake
         self._closed = False
         self._is_connected = sock is not None  # whether a close frame can be sent
+        self.descriptor_to_pass = -1  # on a Unix socket: a file descriptor that goes with the next bytes, or -1
 
     def authenticate(
         self, handshake: ClientHandshake[T] | ServerHandshake[T], deadline: float, timeout_message: str
@@ -98,7 +100,7 @@ class MessageSocket(Generic[T]):
         waited = 0.0  # seconds since the socket last accepted data
         while data:
             try:
-                data, waited = data[self._socket.send(data, flags) :], 0.0
+                data, waited = data[self._send_bytes(self._socket, data, flags) :], 0.0
             except SLICE_ENDED:
                 if flags:
                     break
@@ -106,6 +108,14 @@ class MessageSocket(Generic[T]):
                 if waited >= self._send_timeout:
                     raise TransportError(f"the other side has not read anything for {waited:g} s") from None
         return data
+
+    def _send_bytes(self, sock: socket.socket, data: bytes, flags: int) -> int:
+        if self.descriptor_to_pass < 0:
+            return sock.send(data, flags)
+        rights = socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", self.descriptor_to_pass)
+        sent = sock.sendmsg([data], [rights], flags)
+        self.descriptor_to_pass = -1
+        return sent
 
     # Receiving
 
@@ -137,7 +147,7 @@ class MessageSocket(Generic[T]):
             finally:
                 self._send_lock.release()
         try:
-            data = self._socket.recv(RECEIVE_BYTES)
+            data = self._receive_bytes(self._socket)
         except SLICE_ENDED:
             return []
         except OSError as error:
@@ -145,6 +155,9 @@ class MessageSocket(Generic[T]):
         if not data:
             raise TransportError(CLOSED_HERE if self._closed else "the connection was lost")
         return framing.decode(data)
+
+    def _receive_bytes(self, sock: socket.socket) -> bytes:
+        return sock.recv(RECEIVE_BYTES)
 
     # Closing
 

@@ -60,8 +60,11 @@ class Host:
         self.cluster.sequences[draw.table] = first + draw.count - 1
         return AllocatedKeys(first, self.cluster.term)
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return float("inf")  # the test decides how far this host lags
+    def read_lease(self) -> None:
+        return None
+
+    def confirm_reads(self, max_age: float) -> None:
+        """The test decides how far this host lags."""
 
     def catch_up(self, upto: int | None = None) -> ApplyResult:
         for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):

@@ -4,6 +4,7 @@ The tests use one real state machine, without Raft.
 """
 
 import asyncio
+import math
 
 import pytest
 from asgiref.sync import iscoroutinefunction
@@ -18,6 +19,7 @@ from raftlog.client.node_log import NodeLog, use_log
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.transaction_log import InlineLog
 from raftlog.runtime import clock
+from raftlog.runtime.lease_page import Lease
 from tests.backends import postgresql
 from tests.client.one_node import one_node
 from tests.state_machine.conftest import default_database
@@ -67,7 +69,13 @@ def node(tmp_path, django_db_blocker, engine):
         yield made
 
 
-def test_a_linearizable_block_reads_everything_committed_before_it(node):
+@pytest.fixture
+def lease(node):
+    """The host has a lease, so that only linearizable() asks the node."""
+    node.read_lease = lambda: Lease(until=math.inf)
+
+
+def test_a_linearizable_block_reads_everything_committed_before_it(node, lease):
     with raftlog.linearizable():
         assert Note.objects.count() == 0
     assert node.reads == 1
@@ -78,7 +86,7 @@ def test_a_linearizable_block_reads_everything_committed_before_it(node):
     assert node.reads == 1
 
 
-def test_linearizable_decorates_functions_and_coroutine_functions(node):
+def test_linearizable_decorates_functions_and_coroutine_functions(node, lease):
     @raftlog.linearizable
     def count():
         """Notes there are."""
@@ -93,7 +101,7 @@ def test_linearizable_decorates_functions_and_coroutine_functions(node):
     assert node.reads == 3
 
 
-def test_a_decorated_asynchronous_view_stays_asynchronous(node):
+def test_a_decorated_asynchronous_view_stays_asynchronous(node, lease):
     class Count(View):
         async def get(self, request):
             return HttpResponse(str(await Note.objects.acount()))
@@ -108,7 +116,7 @@ def test_a_decorated_asynchronous_view_stays_asynchronous(node):
     assert node.reads == 1
 
 
-def test_asynchronous_code_can_enter_or_await_linearizable(node):
+def test_asynchronous_code_can_enter_or_await_linearizable(node, lease):
     async def read():
         async with raftlog.linearizable():
             assert await Note.objects.acount() == 0

@@ -39,8 +39,11 @@ class ConflictingLog:
         self.log = log
         self.left = left
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return float("inf")  # the test decides how far this host lags
+    def read_lease(self) -> None:
+        return None
+
+    def confirm_reads(self, max_age: float) -> None:
+        """The test decides how far this host lags."""
 
     def commit(self, write_set, body, applier, lock):
         if self.left:
@@ -439,8 +442,11 @@ class WriteLockLog:
         self.events.append("exclusive lock" if is_schema_lock else "write lock")
         return Mock(loss="", release=lambda: self.events.append("end"))
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return float("inf")  # the test decides how far this host lags
+    def read_lease(self) -> None:
+        return None
+
+    def confirm_reads(self, max_age: float) -> None:
+        """The test decides how far this host lags."""
 
     def commit(self, write_set, body, applier, lock):
         self.events.append("commit")

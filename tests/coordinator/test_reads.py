@@ -11,7 +11,7 @@ class FakeRaft:
         self.lacks_database = False
         self.asked = []
 
-    def request_read(self, request_id, now):
+    def request_read(self, request_id, now, accepts_lease):
         self.asked.append(request_id)
 
 

@@ -126,10 +126,10 @@ BY_HAND = (
             {},
             ("Price.objects.get().cents", "Price.objects.update(cents=cents)"),
         ),
-        ("", [], {"MAX_LATER_QUERY_STALENESS": 0}, BY_HAND),
-        pytest.param("", [], {}, BY_HAND, marks=pytest.mark.xfail(reason="the documented default", strict=True)),
+        ("", [], {}, BY_HAND),
+        ("", [], {"LEASES": False}, BY_HAND),
     ],
-    ids=["cachalot", "the recipe of reads.md", "without the recipe"],
+    ids=["cachalot", "by hand", "without leases"],
 )
 def test_a_lagging_host_puts_no_old_row_into_a_shared_cache(project, requirements, apps, options, code):
     cluster = project(requirements, apps, PRICE, FILE_CACHE, **options)

@@ -80,7 +80,10 @@ class OneNode:
     def is_being_applied(self, key, timeout):
         return False
 
-    def read(self, timeout, done):
+    def read_lease(self):
+        return None
+
+    def read(self, timeout, done, accepts_lease=False):
         """Confirm a read at once, at the last applied entry."""
         if self.unavailable:
             raise NodeUnavailable("the node is not there")

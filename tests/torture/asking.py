@@ -27,6 +27,7 @@ from raftlog.exceptions import (
     SessionExpired,
 )
 from raftlog.runtime import clock, ports
+from raftlog.runtime.lease_page import Lease
 from raftlog.transport.client import NodeClient
 from tests.torture import records
 from tests.torture.records import End
@@ -248,8 +249,11 @@ class AttachedNode:
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         return self._nodes.client(self._nodes.pinned).is_being_applied(key, timeout)
 
-    def read(self, timeout: float, done: Callable[[int, str], None]) -> None:
-        self._nodes.client(self._nodes.pinned).read(timeout, done)
+    def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
+        self._nodes.client(self._nodes.pinned).read(timeout, done, accepts_lease=accepts_lease)
+
+    def read_lease(self) -> Lease | None:
+        return self._nodes.client(self._nodes.pinned).read_lease()
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return self._nodes.client(self._nodes.pinned).claim_write_lock(claim)

@@ -104,7 +104,7 @@ class _Run:
                 "MEMBERS": {name: url.replace("ws:", scheme) for name, url in network.members.items()},
                 "ELECTION_TIMEOUT": options.election_timeout,
                 "SEGMENT_BYTES": options.segment_bytes,
-                "READ_LEASE": options.leases,
+                "LEASES": options.leases,
                 **workload.settings,
             },
             node_options=network.node_options(),

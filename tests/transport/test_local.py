@@ -37,7 +37,7 @@ class Pair:
         self.inbound = Inbound(service, identity("b"), max_waiting_proposals=100, client_gone=lambda _: self.gone.set())
         connection = LocalConnection(self.inbound, ours)
         self.put = connection.service.put
-        opening = threading.Thread(target=connection.open)
+        opening = threading.Thread(target=connection.open, args=(-1,))
         opening.start()
         self.client: MessageSocket[Any] = MessageSocket(theirs, WAIT)
         handshake = ClientHandshake(identity(), CLIENT, CLIENT_CODEC)

@@ -28,6 +28,7 @@ from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS, NOT_CAPTURING
 from raftlog.backends.postgresql.read_only import read_only_block, send_read_only
+from raftlog.backends.postgresql.read_tables import marks_of_query
 from raftlog.backends.postgresql.schema import roles
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
@@ -250,7 +251,7 @@ class StatementInterceptor(Transaction):
             return None
         if info.sets_context and info.calls == {"set_config"}:  # Django's first statement needs no leader
             return self.local
-        self.wait_until_fresh()
+        self.wait_until_fresh(partial(marks_of_query, self.local, info))
         self.local.refresh_schema(0.0 if info.calls else CATALOG_AGE)
         schema = self.local.schema
         has_effects = bool(info.calls) and schema.session_effects(info.calls) != NO_EFFECTS

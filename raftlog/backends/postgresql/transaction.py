@@ -604,10 +604,6 @@ class Transaction(BaseTransaction):
         if has_effects:  # otherwise they were rolled back
             self._assume_session_state()
         self.router.roll_back()
-        if self._is_applied:
-            self.freshness.confirmed(self.router.confirmed_at)
-        else:  # the next local query must see everything that this transaction has
-            self.freshness.begin_work()
         if has_effects and not session.connection.closed:
             self._note_session_state()
             self.router.release()

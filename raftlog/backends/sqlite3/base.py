@@ -79,6 +79,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 return transaction.connection
             transaction.close()
         new: Connection = super().get_new_connection(conn_params)
+        new.function_names.clear()  # Django's own functions read no tables
         return new
 
     def _close(self) -> None:

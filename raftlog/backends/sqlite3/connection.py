@@ -174,6 +174,10 @@ def _until_closed(name: str) -> Callable[..., Any]:
             raise NotReplicable(f"{name}() cannot use the name {subject}, because raftlog_ is reserved; choose another")
         with self.transaction.lock:
             self.transaction.has_own_settings = True
+            if name.startswith("create_"):
+                self.function_names.add(str(subject).lower())
+            elif subject:  # SQL can load one, once that is enabled
+                self.has_extensions = True
             return getattr(sqlite3.Connection, name)(self, *arguments, **keywords)
 
     return method
@@ -191,6 +195,9 @@ class Connection(sqlite3.Connection):
         if hasattr(self, "transaction"):
             raise NotReplicable("an open connection cannot be initialized again; use Django's connection.close()")
         self.callbacks = Callbacks()
+        # The application's own functions, in lower case, and whether an extension may have added others.
+        self.function_names: set[str] = set()
+        self.has_extensions = False
         self.counted_changes = 0  # see total_changes. The interceptor adds to it
         self._isolation_level: str | None = None
         self._has_limits = self._is_closed = False

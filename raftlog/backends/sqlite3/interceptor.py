@@ -224,7 +224,7 @@ class ProposingInterceptor(StatementInterceptor):
             # Even for a PRAGMA, because Django expects `foreign_keys = OFF` to have no effect in a transaction.
             transaction.open_snapshot()
         else:
-            transaction.wait_until_fresh()
+            transaction.wait_until_fresh(partial(transaction.marks_of_query, info))
         authorizer = transaction.authorizer
         authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)

@@ -21,6 +21,7 @@ from typing import Any, Final, TypeVar
 
 from django.db.utils import IntegrityError
 
+from raftlog.backends import freshness
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.keys import TransactionKeys
 from raftlog.backends.sqlite3.capture.read_set import Reads, ReadSet
@@ -38,6 +39,7 @@ from raftlog.backends.sqlite3.schema import modules
 from raftlog.backends.sqlite3.schema.altering import Altering
 from raftlog.backends.sqlite3.sql.additions import Additions
 from raftlog.backends.sqlite3.sql.authorizer import Authorizer
+from raftlog.backends.sqlite3.sql.read_tables import ReadTables
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import BaseTransaction, State
@@ -51,6 +53,8 @@ from raftlog.client.waits import count_conflict
 from raftlog.client.write_lock import locked, lost
 from raftlog.conf import load_settings
 from raftlog.exceptions import WriteLockHeld
+from raftlog.runtime.lease_page import Lease
+from raftlog.runtime.table_marks import EVERYTHING
 from raftlog.state_machine.sqlite.config import guard_shadows, has_open_transaction
 from raftlog.state_machine.transactions import fragments
 from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
@@ -115,6 +119,7 @@ class Transaction(BaseTransaction):
         self.read_set = ReadSet(self.capture.schema, self.cursor, self.authorizer)
         self.altering = Altering(self.cursor, self.applier, self.capture)
         self.database = DatabaseState(self.cursor, self.authorizer)
+        self._read_tables = ReadTables(self.cursor)
         self.savepoints = Savepoints(self.execute_internally)
         self.keys = TransactionKeys(self.applier)
         # The tables whose rows were written or dropped since a schema editor was opened, or None if none is open.
@@ -150,7 +155,7 @@ class Transaction(BaseTransaction):
     def begin(self, *, locks_at_once: bool) -> None:
         """Begin an application's transaction. Raises like start_writing(), in which case there is none."""
         self.state, self._locked_at_once = State.BEGUN, locks_at_once
-        self.freshness.begin_work()
+        self.starts_work = True
         if (work := effects.current()) is not None:
             work.transactions += 1
         try:
@@ -170,7 +175,16 @@ class Transaction(BaseTransaction):
         return (held := self.cluster.held) is not None and held.is_fresh and not held.loss
 
     def _wait_for_confirmation(self) -> None:
-        self.lock.outside(self.freshness.wait, self.log)
+        self.lock.outside(freshness.wait, self.log)
+
+    def marks_of_query(self, info: StatementInfo, lease: Lease) -> int:
+        """See freshness.ReadTables. A function of the application or of an extension may read any table."""
+        connection = self.connection
+        calls_code = connection.has_extensions or not connection.function_names.isdisjoint(info.names)
+        if calls_code or info.kind is not StatementKind.READ:
+            return EVERYTHING
+        with self.internal():
+            return self._read_tables.marks(info.names)
 
     def open_snapshot(self) -> None:
         """Begin a read transaction in SQLite, unless one is already open."""
@@ -254,7 +268,7 @@ class Transaction(BaseTransaction):
         """
         if self.state is State.IDLE:  # without autocommit, a write begins a transaction
             self.state = State.BEGUN
-            self.freshness.begin_work()
+            self.starts_work = True
         self.read_ahead()
         self.file.check()
         self._wait(self.cluster.before_write, attempt=attempt)

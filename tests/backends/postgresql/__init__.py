@@ -221,8 +221,11 @@ class Host(Running):
     def require_space(self, log, database):
         """These hosts have room for anything."""
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        return float("inf")  # the test decides how far this host lags
+    def read_lease(self) -> None:
+        return None
+
+    def confirm_reads(self, max_age: float) -> None:
+        """The test decides how far this host lags."""
 
     def read_index(self) -> int:
         return 0  # the primary never lags

@@ -16,20 +16,12 @@ from tests.simulation.workload import configure_django
 # Fresh reads
 
 
-@mutation("work-starts-stale", "a new unit of work is content with an earlier confirmation", workload="sql")
-def _work_starts_stale() -> list[Patch]:
-    configure_django()
-    from raftlog.backends.freshness import Freshness
-
-    return [(Freshness, "begin_work", lambda self: None)]
-
-
-@mutation("loop-reads-unconfirmed", "only the first read of a unit of work is confirmed", workload="sql")
+@mutation("loop-reads-unconfirmed", "a query does not wait for its host's database", workload="sql")
 def _loop_reads_unconfirmed() -> list[Patch]:
     configure_django()
     from raftlog.backends import freshness
 
-    return [(freshness, "_max_age", lambda: 3600.0)]
+    return [(freshness, "wait", lambda log: None)]
 
 
 @mutation("grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql")

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import math
 from contextlib import nullcontext
 from typing import Any
 
 from raftlog.client.node_log import NodeLog
+from raftlog.runtime.lease_page import Lease
 from tests.simulation.sql.process import Process, current
 
 
@@ -19,7 +19,9 @@ class HostLog(NodeLog):
     def __init__(self) -> None:
         self._allocating: Any = nullcontext()
 
-    def confirm_reads(self, max_age: float, *, is_chosen: bool = False) -> float:
-        if Process.running is None:
-            return math.inf  # the node reads locally
-        return super().confirm_reads(max_age, is_chosen=is_chosen)
+    def read_lease(self) -> Lease | None:
+        return None if Process.running is None else super().read_lease()
+
+    def confirm_reads(self, max_age: float) -> None:
+        if Process.running is not None:  # the node reads locally
+            super().confirm_reads(max_age)

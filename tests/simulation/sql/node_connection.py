@@ -85,7 +85,10 @@ class NodeConnection:
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         return False
 
-    def read(self, timeout: float, done: ReadDone) -> None:
+    def read_lease(self) -> None:
+        return None
+
+    def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         def send(state: ConsensusState, left: float, reply: ReadDone) -> None:
             state.read(self._node.local_now() + left, reply)
 

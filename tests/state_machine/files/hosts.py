@@ -56,6 +56,9 @@ class Log:
         self.before_entry()
         done([self.apply(self.add(payload)) for payload in payloads])
 
-    def read(self, timeout, done):
+    def read_lease(self):
+        return None
+
+    def read(self, timeout, done, accepts_lease=False):
         self.before_read()
         done(len(self.entries) + 1, "")

@@ -15,8 +15,9 @@ from raftlog.backends.postgresql.sql import session_effects
 from raftlog.backends.postgresql.sql.rewriting import is_rewritten
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
 from raftlog.backends.statements import KINDS, StatementKind
-from raftlog.state_machine.tokens import TokenKind, Words, postgresql_statements, postgresql_tokens
+from raftlog.state_machine.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens
 
+MAX_NAME_BYTES: Final = 63
 _KINDS: Final = {
     **KINDS,
     **dict.fromkeys(("MERGE", "TRUNCATE"), StatementKind.WRITE),
@@ -117,6 +118,7 @@ class StatementInfo:
     savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in quotes
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
     words: frozenset[str] = frozenset()
+    has_indirect_names: bool = False  # PostgreSQL may truncate or otherwise change a name, so that `words` lacks it
     # Names before a parenthesis, which may be functions, excluding the most common ones.
     calls: frozenset[str] = frozenset()
     # The statements of a text of StatementKind.SEVERAL.
@@ -172,10 +174,17 @@ def describe(sql: str) -> StatementInfo:
         is_concurrent=_concurrently(words) >= 0,
         savepoint=_last_name(sql, words) if kind in _SAVEPOINTS else "",
         words=frozenset(names.values()),
+        has_indirect_names=any(_is_indirect(sql, tokens[position]) for position in names),
         calls=frozenset(
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
         ),
     )
+
+
+def _is_indirect(sql: str, name: Token) -> bool:
+    has_escapes = sql[name.start : name.start + 2].upper() == "U&" or "%" in name.text
+    # PostgreSQL changes the case of ASCII letters only, and counts bytes in the database's encoding.
+    return has_escapes or not name.text.isascii() or len(name.text) > MAX_NAME_BYTES
 
 
 def _several(parts: tuple[str, ...]) -> StatementInfo:

@@ -19,7 +19,6 @@ from raftlog.client import effects
 from raftlog.client.contention import ANY_TABLE, Contention, is_contested
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.coordinator.messages import RowName
-from raftlog.runtime import clock
 from raftlog.state_machine.transactions.row_ids import ids_of
 
 if TYPE_CHECKING:
@@ -85,12 +84,9 @@ class RowLocks:
             return False
         if transaction.state is State.WRITING:  # this host must be able to apply the previous holder's entry
             transaction.pausing.pause()
-        self._was_asked, asked_at = True, clock.monotonic()
+        self._was_asked = True
         rows, timeout = tuple(contention.rows.items()), transaction.lock_timeout()
         self.held = transaction.lock.outside(acquire_lock, lambda: transaction.log.lock_rows(self, rows, timeout))
-        if self.held is not None and self.held.is_fresh and transaction.state is State.BEGUN:
-            transaction.read_ahead()
-            transaction.freshness.confirmed(asked_at)
         return True
 
     def conflicted(self, rows: Collection[RowName]) -> None:

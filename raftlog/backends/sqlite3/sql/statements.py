@@ -42,6 +42,7 @@ class StatementInfo:
     word: str  # the main keyword in upper case. For WITH … INSERT it is INSERT
     has_select: bool  # it names a second table: see _has_second_table()
     adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
+    names: frozenset[str] = frozenset()  # all words of a query in lower case. A string can name a table too
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
     # Tables that the project's triggers read or write, and the virtual table that the statement writes to.
@@ -109,6 +110,7 @@ def describe(sql: str) -> StatementInfo:
         kind,
         word,
         has_select=has_second_table,
+        names=frozenset(token.text.lower() for token in tokens) if kind is StatementKind.READ else frozenset(),
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is StatementKind.WRITE else "",
         locks_at_once=kind is StatementKind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),

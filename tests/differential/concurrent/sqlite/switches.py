@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
-from raftlog.backends.freshness import Freshness
+from raftlog.backends import freshness
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.transaction import Transaction
 from tests.simulation.mutation import patched
@@ -15,8 +15,8 @@ BLOCK: Final = 64  # keys
 
 
 def _fresh_reads() -> AbstractContextManager[None]:
-    """Requests, tasks and transactions read like any other code, so they may be up to a second behind."""
-    return patched(Freshness, "begin_work", lambda self: None)
+    """No query waits for its host's database."""
+    return patched(freshness, "wait", lambda log: None)
 
 
 def _keys_in_order() -> AbstractContextManager[None]:
