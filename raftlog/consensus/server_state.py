@@ -182,7 +182,7 @@ class ServerState:
     # Invariant: decreases only if the database was lost or replaced, or needs a snapshot.
     last_applied: int = 0
 
-    def __post_init__(self, hard_state: HardState, now: float) -> None:
+    def __post_init__(self, hard_state: HardState, now: float) -> None:  # noqa: PLR0915  (one for each field)
         # Persistent state (Figure 2)
 
         # Latest term this server has seen. Changes: roles.set_term(). Invariant: never decreases.
