@@ -91,7 +91,8 @@ def next_append_entries(
         return install_snapshot.next_offer(state, peer, progress, now)
     last_index = membership.last_index_for(state, peer)
     due_at = inf if urgent else entries_due_at(state, progress, last_index)
-    if now < due_at and not heartbeats.is_heartbeat_due(state, peer, now):
+    is_commit_notice = now < due_at and not heartbeats.is_heartbeat_due(state, peer, now)
+    if is_commit_notice and now < heartbeats.commit_notice_deadline(state, progress):
         return None
     if due_at < inf:
         first_index, max_bytes = progress.next_index, state.settings.max_append_bytes
@@ -102,7 +103,7 @@ def next_append_entries(
         return FetchEntries(peer, state.current_term, first_index, last_index, max_bytes)
     # match_index may be below the base while the entries up to it are in flight, but the log knows no earlier terms.
     prev_log_index = max(progress.match_index, state.log.base.index)
-    return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now)
+    return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now, is_commit_notice)
 
 
 def entries_due_at(state: ServerState, progress: Progress, last_index: int) -> float:
@@ -148,9 +149,12 @@ def entries_fetched(state: ServerState, request: FetchEntries, batch: EntryBatch
     return _build(state, request.peer, progress, batch, now)
 
 
-def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatch, now: float) -> AppendEntries:
-    """Build the message and count it as sent."""
-    heartbeats.join_round(state, progress, now)
+def _build(
+    state: ServerState, peer: str, progress: Progress, entries: EntryBatch, now: float, is_commit_notice: bool = False
+) -> AppendEntries:
+    """Build the message and count it as sent. A commit notice gets no response, so it postpones no heartbeat."""
+    if not is_commit_notice:
+        heartbeats.join_round(state, progress, now)
     prev_log_index, last_index, round_ = entries.first_index - 1, entries.last_index, progress.sent_round
     if entries.payloads:
         progress.on_sent_entries(last_index, entries.payload_bytes, round_, now, state.settings.election_timeout)
@@ -172,7 +176,8 @@ def _build(state: ServerState, peer: str, progress: Progress, entries: EntryBatc
         majority_time=clocks.time_at(state.majority_offset, now),
         apply_limit=primary.limit_for_followers(state),
         epoch=primary.leader_epoch(state),
-        lease=read_leases.grant(state, peer, progress, last_index, now),
+        lease=None if is_commit_notice else read_leases.grant(state, peer, progress, last_index, now),
+        is_commit_notice=is_commit_notice,
     )
 
 
@@ -222,7 +227,8 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         _refuse(state, message, promised_hold(state))
         return
     _store(state, message.entries, message, now)
-    read_leases.receive_grant(state, message.lease)
+    if not message.is_commit_notice:
+        read_leases.receive_grant(state, message.lease)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     state.snapshot_offer = None  # the logs agree here, so this server needs entries only
     # Acknowledge only what the message covers. Entries that were compacted here may reach beyond its leader's log.
@@ -232,7 +238,8 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         removal.learn_removal(state, message.removed_index, now)
     if state.recovery_id:
         recovery.notice_end(state)
-    _acknowledge(state, message, last_new_index)
+    if not message.is_commit_notice:
+        _acknowledge(state, message, last_new_index)
 
 
 def _store(state: ServerState, entries: EntryBatch, message: AppendEntries, now: float) -> None:

@@ -27,14 +27,13 @@ from raftlog.exceptions import ProtocolViolation
 
 
 def is_heartbeat_due(state: ServerState, peer: str, now: float) -> bool:
-    """Whether a follower is due a message: by the timer, for a read's round, a newer commit_index or its lease."""
+    """Whether a follower is due a message that it must answer: by the timer, for its lease, or for a read's round."""
     progress, leadership = state.progress[peer], state.as_leader
     if now >= progress.last_sent_at + state.settings.heartbeat_interval:
         return True
     if read_leases.is_revocation_due(state, progress):
         return True
-    is_asked = progress.sent_round < leadership.read_round and peer in leadership.read_quorum
-    return is_asked or now >= commit_notice_deadline(state, progress)
+    return progress.sent_round < leadership.read_round and peer in leadership.read_quorum
 
 
 def commit_notice_deadline(state: ServerState, progress: Progress) -> float:

@@ -94,6 +94,9 @@ class AppendEntries(Message, frozen=True, tag="ae"):
     epoch: int = 0
     # None also ends the lease that the recipient has (read_leases.py).
     lease: LeaseGrant | None = None
+    # Whether it is sent only for `leader_commit`. It is then not acknowledged, and neither grants nor ends a lease. If
+    # it is lost, a heartbeat repeats the index.
+    is_commit_notice: bool = False
 
 
 class AppendEntriesResponse(Message, frozen=True, tag="aer"):

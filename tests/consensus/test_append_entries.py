@@ -464,3 +464,15 @@ def test_a_spare_follower_whose_callers_wait_gets_entries_at_once():
     cluster.leader.expect_commit("c", 4)
     cluster.propose("a", "one")
     assert on_the_wire(cluster) == [("b", 1), ("c", 1)]
+
+
+def test_a_commit_notice_is_not_acknowledged_and_postpones_no_heartbeat():
+    cluster = batching()
+    leader = cluster.leader
+    heartbeat_sent_at = leader.progress["b"].last_sent_at
+    cluster.sent.clear()
+    cluster.run(0.02)
+    [notice] = [message for message in cluster.sent if "b" in (message.sender, message.recipient)]
+    assert notice.is_commit_notice
+    assert cluster.rafts["b"].commit_index == leader.commit_index == 3
+    assert leader.progress["b"].last_sent_at == heartbeat_sent_at

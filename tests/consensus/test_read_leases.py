@@ -277,3 +277,10 @@ def test_a_holder_asks_the_leader_about_entries_that_may_be_committed(three):
     assert last_sent(three, ReadIndexRequest, sender="b")
     three.settle()
     assert three.reads["b"] == [(1, index)]
+
+
+def test_a_commit_notice_leaves_the_lease_as_it_is(three):
+    before = lease_expiry(three.rafts["b"])
+    commit_time(three)
+    assert last_sent(three, AppendEntries, recipient="b").is_commit_notice
+    assert lease_expiry(three.rafts["b"]) >= before > three.now
