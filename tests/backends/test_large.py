@@ -221,6 +221,48 @@ def test_a_host_whose_rows_differ_rejects_a_large_statement(cluster):
     applier.versions.forget()
 
 
+@pytest.mark.parametrize(
+    ("sql", "parameters", "is_proved_by_keys"),
+    [
+        ("UPDATE thing SET text = %s, seen = NULL, weight = 1", ["?"], True),
+        ("UPDATE thing SET text = '?', weight = %s WHERE place > %s AND text LIKE %s; -- all", [2, 0, "t%"], True),
+        ("DELETE FROM thing WHERE place > %s", [0], True),
+        ("UPDATE thing SET weight = 1 + place", [], False),
+        ("UPDATE thing SET weight = 1, text = place", [], False),
+        ("UPDATE thing SET weight = ?2 WHERE place > ?1", [0, 2], False),
+        ("UPDATE thing AS other SET weight = 1 WHERE other.place > 0", [], False),
+        ("UPDATE thing SET weight = 1 WHERE id IN (SELECT id FROM thing)", [], False),
+        ("UPDATE thing SET weight = 1 WHERE text REGEXP 't'", [], False),
+        ("UPDATE thing SET owner_id = 2", [], False),
+    ],
+)
+def test_sqlite_returns_no_rows_to_prove_a_statement_with_constants(cluster, sql, parameters, is_proved_by_keys):
+    if not cluster.is_sqlite:
+        pytest.skip("PostgreSQL computes every proof in SQL")
+    assert cluster.one.connection.connection.execute(sql.replace("%s", "?"), parameters).rowcount == ROWS
+    [step] = decode_write_set(cluster.entries[-1]).steps
+    assert (step.count, step.selection is not None) == (ROWS, is_proved_by_keys)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    ["UPDATE thing SET text = '' WHERE id = 5", "UPDATE thing SET text = CASE WHEN id IN (2, 3) THEN '' ELSE 't' END"],
+    ids=["fewer rows", "as many rows with the same sum of keys"],
+)
+def test_a_host_on_which_a_statement_with_constants_changes_other_rows_rejects_it(cluster, damage):
+    cluster.things.filter(pk__in=[1, 4]).update(text="")
+    cluster.other.catch_up()
+    assert cluster.things.exclude(text="").update(weight=1) == ROWS - 2
+    applier = applier_of(cluster.other)
+    write_set = decode_write_set(cluster.entries[-1])
+    with contextlib.suppress(ZeroDivisionError), applier.transaction_for(write_set):
+        applier.cursor.execute(damage)
+        assert applier.apply(len(cluster.entries), write_set).kind is ApplyStatus.CONFLICT
+        assert applier.unexplained.table == "thing"
+        raise ZeroDivisionError
+    applier.versions.forget()
+
+
 # Large transactions
 
 

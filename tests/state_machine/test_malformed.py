@@ -77,6 +77,8 @@ def valid_bodies(vendor):
         yield TRANSACTION, write_set(insert, step, delete, **fields)
     replay = steps.Replay(TABLE, steps.DELETE, f"DELETE FROM {TABLE} WHERE id = 0", [], {}, [], [0])
     yield TRANSACTION, write_set(replay, flags=steps.HAS_REPLAYS, **fields)
+    proved_by_keys = msgspec.structs.replace(replay, selection=steps.Selection("WHERE id = 0", 0))
+    yield TRANSACTION, write_set(proved_by_keys, flags=steps.HAS_REPLAYS, **fields)
     altered = [steps.Altered(TABLE, bytes(16), [(2, row[2])], [2], [[row[0], row[2]]])]
     yield SCHEMA, write_set(steps.Statement("SELECT 1", []), flags=steps.HAS_STATEMENTS, altered=altered, **fields)
     yield RESERVE, write_set(steps.Checksum(TABLE, 1, bytes(16)))

@@ -142,6 +142,13 @@ class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=12):
 Upkeep = Statistics | UpkeepStatement
 
 
+class Selection(msgspec.Struct, array_like=True, frozen=True):
+    """A statement's WHERE clause, which is "" if it has none, and the position of the clause's first parameter."""
+
+    where: str
+    first_parameter: int
+
+
 class Replay(msgspec.Struct, array_like=True, frozen=True, tag=8):
     """An UPDATE, DELETE or INSERT that changes many rows of `table`. Every node runs it (rule: large statements)."""
 
@@ -156,6 +163,8 @@ class Replay(msgspec.Struct, array_like=True, frozen=True, tag=8):
     columns: list[int]
     count: int = 0
     checksum: int = 0
+    # SQLite: the statement's WHERE clause, if the keys of its rows are enough for the proof. `columns` is then unused.
+    selection: Selection | None = None
 
 
 class Addition(msgspec.Struct, array_like=True, frozen=True, tag=13):

@@ -1,6 +1,7 @@
 """Runs a large statement and computes the checksum of the rows that it changes, on its origin and on each node.
 
-RETURNING gives a few columns of each row, which is much cheaper than capturing the row with a trigger.
+RETURNING gives a few columns of each row, which is much cheaper than capturing the row with a trigger. A statement
+that deletes rows or sets constants has no values to compare, so SQLite sums up its keys without returning any rows.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import msgspec
 
 from raftlog.state_machine.sqlite.schema import Schema, affinity
 from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
-from raftlog.state_machine.transactions.write_set import DELETE, Replay
+from raftlog.state_machine.transactions.write_set import DELETE, Replay, Selection
 
 BATCH: Final = 100  # rows
 
@@ -31,6 +32,8 @@ class Proof(NamedTuple):
 
 def run_proved(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
     """Run the statement. `keys` are foreign keys to watch: for a DELETE those to the table, and otherwise its own."""
+    if step.selection is not None:
+        return _run_proved_by_keys(cursor, schema, step, step.selection)
     columns, declared = schema.table(step.table).columns, schema.declared_types(step.table)
     # An expression escapes Django's converters. For REAL columns, see findings/sqlite-returning-real.sh.
     returned = [
@@ -50,6 +53,19 @@ def run_proved(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Seque
         checksum += sum(map(crc32, map(_encode, [row[:width] for row in rows] if keys else rows)))
         dangling |= {(key, row[start + 1 : stop]) for key, start, stop in places for row in rows if row[start]}
     return Proof(count, checksum, dangling)
+
+
+def _run_proved_by_keys(cursor: sqlite3.Cursor, schema: Schema, step: Replay, selection: Selection) -> Proof:
+    table_schema = schema.table(step.table)
+    key = quoted(table_schema.columns[table_schema.key[0]])
+    # A plain sum would not tell the keys 1 and 4 from 2 and 3. The moduli are primes below 2**31, so nothing overflows.
+    scattered = f"({key} % 2147483647 * 1327217885 % 2147483647)"
+    total = f"coalesce(sum({scattered} * {scattered} % 2147483629), 0)"
+    query = f"SELECT {total} FROM {quoted(step.table)} {selection.where}"
+    [(checksum,)] = cursor.execute(query, step.parameters[selection.first_parameter :]).fetchall()
+    cursor.execute(step.sql, step.parameters)
+    [(count,)] = cursor.execute("SELECT changes()").fetchall()
+    return Proof(count, checksum, set())
 
 
 def _check(table: str, key: ForeignKey, *, is_delete: bool) -> list[str]:

@@ -60,7 +60,7 @@ class Writer:
         is_alone = transaction.in_autocommit
         # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
         may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
-        addition = additions.parse(info.sql, runs[0]) if may_add else None
+        addition = additions.parse(info.sql, runs[0]) if may_add and not transaction.cluster.is_requested else None
 
         def run() -> None:
             start = len(transaction.capture.sink.changes)
@@ -171,7 +171,9 @@ class Writer:
                 step = as_replay(transaction.cursor, capture.schema, sql, parameters, table)
                 if step is None:
                     return False
-                proof = run_proved(transaction.cursor, capture.schema, step, self._keys_at_risk(step))
+                if keys := self._keys_at_risk(step):  # their check needs each row anyway
+                    step = replace(step, selection=None)
+                proof = run_proved(transaction.cursor, capture.schema, step, keys)
                 cursor.replayed(proof.rows)
                 self.changed = proof.rows
         except sqlite3.Error as error:

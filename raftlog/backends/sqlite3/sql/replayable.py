@@ -21,7 +21,7 @@ from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
 from raftlog.state_machine.tokens import TokenKind, Words, sqlite_tokens
 from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
-from raftlog.state_machine.transactions.write_set import Replay
+from raftlog.state_machine.transactions.write_set import Replay, Selection
 
 _DETERMINISTIC: Final = 0x800  # SQLITE_DETERMINISTIC
 # SQLite calls these deterministic, although they can read the clock or the host's time zone.
@@ -34,6 +34,7 @@ class Program(NamedTuple):
 
     reads: set[str]  # tables
     indexed: set[str]  # those of them that it reads through an index
+    python_functions: set[str]  # the functions that it calls and that are not built into SQLite
 
 
 def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> Replay | None:
@@ -62,7 +63,38 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
             return None
         is_ordered = any(words[at] == "ORDER" for at in words.at_top())
         sql += f"{',' if is_ordered else ' ORDER BY'} {quoted(source.name)}.{quoted(source.columns[source.key[0]])}"
-    return Replay(table, OPERATIONS[words[0]], sql, parameters, read_pragmas(cursor), sorted(program.reads), columns)
+    # The proof by keys evaluates the condition a second time, which is only cheap if it stays in SQLite.
+    is_cheap = _is_rowid(target) and not program.python_functions
+    selection = _selection_of(sql) if is_cheap and isinstance(parameters, (list, tuple)) else None
+    operation, reads = OPERATIONS[words[0]], sorted(program.reads)
+    return Replay(table, operation, sql, parameters, read_pragmas(cursor), reads, columns, selection=selection)
+
+
+def _selection_of(sql: str) -> Selection | None:
+    """Return the WHERE clause of a statement that deletes the rows of its table, or sets only constants in them.
+
+    A query with that clause must find the same rows. A subquery rules that out, because it may see the changes.
+    """
+    words = Words(sqlite_tokens(sql))
+    numbered = any(words[at] == "?" and words[at + 1].isdigit() for at in range(len(words)))
+    if numbered or words.has(("SELECT", "ORDER", ":", "@", "$")):
+        return None
+    if words[0] == "DELETE":
+        at = 3  # after DELETE FROM table
+    elif words[0] == "UPDATE" and words[2] == "SET":
+        at = 2
+        while words[at] in ("SET", ",") and words[at + 2] == "=" and _is_constant(words, at + 3):
+            at += 4
+    else:
+        return None
+    if at < len(words) and words[at] != "WHERE":
+        return None
+    where = sql[words.tokens[at].start :] if at < len(words) else ""
+    return Selection(where, sum(words[position] == "?" for position in range(at)))
+
+
+def _is_constant(words: Words, at: int) -> bool:
+    return words[at] in ("?", "NULL") or words[at].isdigit() or words.tokens[at].kind == TokenKind.STRING
 
 
 def copies_only(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> bool:
@@ -98,7 +130,7 @@ def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | 
     }
     portable = _portable_functions()
     others = {row[0] for row in _functions(cursor) - portable}  # an application may redefine any function
-    program = Program(set(), set())
+    program = Program(set(), set(), set())
     for _, opcode, _, page, database, described, *_ in opcodes:
         if opcode in ("Program", "VOpen", "VUpdate"):
             return None
@@ -107,6 +139,7 @@ def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | 
             is_known = name not in others and any(row[0] == name for row in portable)
             if not (name.upper() in AGGREGATES if opcode.startswith("AggStep") else is_known):
                 return None
+            program.python_functions.update(row[0] for row in portable if row[0] == name and not row[1])
         elif opcode in ("OpenRead", "ReopenIdx"):
             kind, table = trees.get(page, ("", "")) if database == 0 else ("", "")
             if is_replicated(table) and table:
