@@ -126,6 +126,9 @@ class Transaction(BaseTransaction):
         self.unchecked: set[str] | None = None
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
         self._locked_at_once = False
+        # Whether it has also had the cluster's write lock since then. Its entry is rejected if any row has changed, and
+        # it is never paused or moved to a later state, so nothing needs to know what it has read.
+        self._is_sole_writer = False
         # Whether PRAGMA defer_foreign_keys is set for this transaction or the next. Each ROLLBACK resets SQLite's.
         self._defers_foreign_keys = False
         # Whether an entry has been proposed since _run_alone() began.
@@ -161,6 +164,8 @@ class Transaction(BaseTransaction):
         try:
             if locks_at_once:
                 self._wait(self.cluster.take)
+                self._is_sole_writer = (held := self.cluster.held) is not None and not held.claim.is_schema_lock
+                self.read_set.is_recording = not self._is_sole_writer
                 self.start_writing()
             elif work is not None and work.retries_under_lock:
                 self.row_locks.take(work.contention)  # or it would make the holders of these rows conflict in turn
@@ -457,7 +462,8 @@ class Transaction(BaseTransaction):
 
     def _rollback_to(self, change_count: int) -> None:
         sink = self.capture.sink
-        if not self.cluster.is_exempt:  # the log has ordered a command, so its reads are not certified
+        # The log has ordered a command, so its reads are not certified either.
+        if not (self._is_sole_writer or self.cluster.is_exempt):
             self.read_set.undone(sink.changes.between(change_count, len(sink.changes)), sink.table_schemas)
             undone = sink.changes.between(change_count, len(sink.changes))  # no host will check their row counts
             self.read_set.add_tables({change.table for change in undone if isinstance(change, Addition)})
@@ -532,14 +538,16 @@ class Transaction(BaseTransaction):
             if not builder.changes_anything:
                 return None
             enforced = self.database.pragma("foreign_keys")
-            allocated, counted = self.keys.origins(builder)
-            self.read_set.add_tables(counted)
-            reads = self.read_set.resolve(targets_only=self.snapshot_isolation)
-            write_set = self._write_set(builder, reads, 0 if enforced else FOREIGN_KEYS_OFF)
+            flags = 0 if enforced else FOREIGN_KEYS_OFF
+            if self._is_sole_writer:
+                write_set = self._write_set(builder, Reads(), flags | SOLE_WRITER)
+            else:
+                allocated, counted = self.keys.origins(builder)
+                self.read_set.add_tables(counted)
+                reads = self.read_set.resolve(targets_only=self.snapshot_isolation)
+                write_set = self._write_set(builder, reads, flags)
+                write_set.allocated = allocated
             self.growth = self._bytes_beyond_file() if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS) else 0
-        write_set.allocated = allocated
-        if self._locked_at_once and (held := self.cluster.held) and not held.claim.is_schema_lock:
-            write_set.flags |= SOLE_WRITER
         return write_set
 
     def _write_set(self, builder: StepBuilder, reads: Reads, flags: int) -> WriteSet:
@@ -627,7 +635,7 @@ class Transaction(BaseTransaction):
         self.altering.clear()
         self.keys.tables.clear()
         self.pausing.reset()
-        self._locked_at_once = self._defers_foreign_keys = False
+        self._locked_at_once = self._is_sole_writer = self._defers_foreign_keys = False
         self.additions.tables.clear()
         self.read_set = ReadSet(self.capture.schema, self.cursor, self.authorizer)
         self.cluster.release()

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog.exceptions import WriteLockLost
+from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.cluster import Cluster
 
 
@@ -37,3 +38,28 @@ def test_a_schema_editor_that_loses_the_lock_after_its_commit_succeeds(tmp_path,
             host.connection.on_commit(lambda: held.check.configure_mock(side_effect=WriteLockLost("lost")))
         assert host.run("PRAGMA foreign_keys") == [(1,)]
         assert host.run("SELECT a FROM t") == []
+
+
+@pytest.mark.parametrize(
+    ("begin", "is_schema_lock", "has_read_set"),
+    [("IMMEDIATE", False, False), ("EXCLUSIVE", False, False), ("IMMEDIATE", True, True), ("DEFERRED", False, True)],
+)
+def test_only_a_transaction_that_is_certified_against_all_rows_has_no_read_set(
+    tmp_path, django_db_blocker, begin, is_schema_lock, has_read_set
+):
+    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 2)) as cluster:
+        host, other = cluster.hosts
+        host.run("CREATE TABLE t (a integer PRIMARY KEY)")
+        host.run("CREATE TABLE u (a integer PRIMARY KEY)")
+        other.catch_up()
+        host.take_write_lock = lambda *arguments, **kind: Mock(loss="", claim=Mock(is_schema_lock=is_schema_lock))
+        for sql in (f"BEGIN {begin}", "SELECT count(*) FROM u", "INSERT INTO t VALUES (1)"):
+            host.run(sql)
+        assert bool(host.connection.local_transaction.read_set) is has_read_set
+        other.run("INSERT INTO u VALUES (1)")
+        with pytest.raises(WriteLockLost):
+            host.run("COMMIT")
+        assert ("u" in decode_write_set(cluster.entries[-1]).read_tables) is has_read_set
+        for sql in ("BEGIN", "SELECT count(*) FROM u", "INSERT INTO t VALUES (1)", "COMMIT"):
+            host.run(sql)
+        assert "u" in decode_write_set(cluster.entries[-1]).read_tables

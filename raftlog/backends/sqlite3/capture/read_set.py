@@ -70,6 +70,7 @@ class ReadSet:
         self._schema = schema
         self._cursor = cursor
         self._internal = internal
+        self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         # Executions not yet analysed: (statement, parameters, whether it is a target, whether it locks).
         self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
@@ -91,6 +92,8 @@ class ReadSet:
         self._deferred.setdefault(table, []).append((info, parameters))
 
     def add(self, info: StatementInfo, parameters: Any) -> None:
+        if not self.is_recording:
+            return
         for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
             self._runs += [(*run, True, False) for run in self._deferred.pop(table)]
         parameters = tuple(parameters) if type(parameters) is list else parameters  # the caller may reuse it
