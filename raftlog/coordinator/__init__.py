@@ -10,8 +10,8 @@ Guarantees
 - One leader never allocates the same key twice for one counter (rule: keys in order).
 - While a claim holds the write lock, no other entry that changes rows enters the log. Its holder begins only when its
   host has applied all earlier rows (rule: cluster's write lock).
-- Locks are granted in the order of their arrival. A claim gets all its rows at once, so claims never deadlock (rule:
-  row locks).
+- Locks are granted in the order in which they were claimed. A claim gets all its rows at once, so claims never deadlock
+  (rule: row locks).
 - Nothing here is stored. Every entry is certified when it is applied, so a lost lock or key can cause a conflict but
   never a wrong result.
 
@@ -28,7 +28,8 @@ Each node has one Coordinator (coordinator.py), which plays both roles::
 
 A request lists everything that the node's callers hold or wait for, and a response everything that has been granted to
 them. Both state facts instead of changes. A node sends its request after each change and repeats it at short intervals,
-and that also covers lost messages, lost connections and new leaders.
+and that also covers lost messages, lost connections and new leaders. A claim that is behind another one of its node
+waits for the next request, and states how long it has waited.
 
 The package performs no I/O and knows no SQL. The time is an argument, the caller holds the node's monitor, and methods
 return the callbacks to run outside the monitor instead of calling them.

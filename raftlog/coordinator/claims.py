@@ -4,6 +4,9 @@ A caller has the lock once it is granted *and* this node has applied the rows th
 time. The caller then renews it. A renewal also resumes a lock that has lapsed, if nobody else has used the lock since.
 A node that cannot apply those rows in time gives the lock back, and lists no claims until it has caught up.
 Claims to row locks take the same way, but are answered only when they are granted, and never renewed.
+
+A claim that is behind another one of the same node cannot be granted before that one has ended. It is therefore sent
+with that one's proposal or release, instead of in a message of its own.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.consensus.raft import Raft
+from raftlog.consensus.state import Role
 from raftlog.coordinator.lock_table import LEASE
 from raftlog.coordinator.messages import Callbacks, ClaimAnswer, ClaimStatus, CoordinatorResponse, WriteLockClaim
 from raftlog.coordinator.visibility import changes_no_rows
@@ -25,6 +29,9 @@ USABLE_WITHIN: Final = 1.0  # seconds after a grant in which this node must appl
 # A node that gives the lock back twice within SLOW_FOR seconds then does not ask for SLOW_PAUSE seconds.
 SLOW_FOR: Final = 10.0
 SLOW_PAUSE: Final = 3.0
+# Seconds. A claim with a shorter timeout is always sent at once, because it needs a response to end in time.
+MIN_TIMEOUT_TO_DELAY: Final = 1.0
+HOLDER_KNOWN_FOR: Final = 1.0  # seconds after a response in which the holder that it names is still shown
 RELEASED: Final = ClaimAnswer(ClaimStatus.LOST, reason="it was released")
 STOPPING: Final = ClaimAnswer(ClaimStatus.STOPPING)
 
@@ -58,13 +65,21 @@ class _Claimed:
     is_fresh: bool = False  # see ClaimAnswer
 
 
+def _is_queued(claim: WriteLockClaim) -> bool:
+    """Whether its caller waits for the write lock."""
+    return not (claim.granted_at or claim.rows)
+
+
 class Claims:
     """The claims of this node's callers. The leader may be this node itself."""
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self.open: dict[bytes, _Claimed] = {}  # by key, in the order in which they were made
-        self.has_changed = False  # since they were last sent to the leader
+        # Since they were last sent to the leader: whether there is an urgent change, and a claim that can be sent late.
+        self.has_changed = self.has_delayed = False
+        # The holder of the write lock that a response last named, and when that was.
+        self._holder, self._holder_named_at = "", -inf
         # The answer to new claims, and whether renewals get it too. Changes: stop().
         self._refusal: ClaimAnswer | None = None
         self._refuses_holders = False
@@ -78,6 +93,10 @@ class Claims:
         """Whether a caller waits for entries to be applied."""
         return any((each.index or each.since == inf) and each.waiting for each in self.open.values())
 
+    def known_holder(self, now: float) -> str:
+        """Describe the holder of the write lock, if the leader has named one recently."""
+        return self._holder if now < self._holder_named_at + HOLDER_KNOWN_FOR else ""
+
     # From callers
 
     def claim(self, claim: WriteLockClaim, done: ClaimDone, is_busy: Callable[[], bool], now: float) -> Callbacks:
@@ -86,12 +105,21 @@ class Claims:
             return [(done, self._refusal)]
         claimed = self.open.get(claim.key)
         if claimed is None:
+            if self._can_delay(claim):
+                self.has_delayed = True
+            else:
+                self.has_changed = True
             claimed = self.open[claim.key] = _Claimed(claim, is_busy, now)
-            self.has_changed = True
         claimed.waiting.append(done)
         claimed.is_busy, claimed.leader_timeout = is_busy, claim.leader_timeout
         claimed.locked_at, claimed.deadline = now + claim.timeout, now + claim.leader_timeout
         return []
+
+    def _can_delay(self, claim: WriteLockClaim) -> bool:
+        """Whether a new claim is behind another one of this node. A leader's requests to itself cost nothing."""
+        if self._raft.role is Role.LEADER or min(claim.timeout, claim.leader_timeout) < MIN_TIMEOUT_TO_DELAY:
+            return False
+        return _is_queued(claim) and any(_is_queued(each.claim) for each in self.open.values())
 
     def release(self, key: bytes, answer: ClaimAnswer = RELEASED) -> Callbacks:
         """End a claim. Those who still wait for it get `answer`."""
@@ -120,12 +148,16 @@ class Claims:
 
     def to_send(self, now: float) -> list[WriteLockClaim]:
         """Return the claims for a request to the leader."""
-        self.has_changed = False
+        self.has_changed = self.has_delayed = False
         is_behind = self._is_behind(now)
         for claimed in self.open.values():
             if not claimed.claim.granted_at:
                 claimed.since = inf if is_behind else min(claimed.since, now)
-        return [each.claim for each in self.open.values() if each.since < inf]
+        return [
+            replace(each.claim, waited=now - each.since) if _is_queued(each.claim) else each.claim
+            for each in self.open.values()
+            if each.since < inf
+        ]
 
     def _is_behind(self, now: float) -> bool:
         """Whether this node could probably not use a lock."""
@@ -145,6 +177,8 @@ class Claims:
                 claimed.index, claimed.blocker, claimed.since = 0, "", inf
 
     def receive(self, response: CoordinatorResponse, now: float) -> None:
+        if response.holder:
+            self._holder, self._holder_named_at = response.holder, now
         for key, claimed in self.open.items():
             if response.sent_at < claimed.since and not claimed.claim.granted_at:
                 continue  # it may name a grant that has been given back

@@ -70,15 +70,18 @@ class Coordinator:
         """When the next request is due."""
         return -inf if self.claims.has_changed else self._resend_at
 
-    def take_requests(self, peer: str, now: float) -> list[CoordinatorRequest]:
-        """Return the request to send to `peer` now, if it leads and one is due."""
-        raft = self._raft
-        if self.request_at > now or peer != raft.leader_id:
+    def take_requests(self, peer: str, now: float, *, with_proposal: bool = False) -> list[CoordinatorRequest]:
+        """Return the request to send to `peer` now, if it leads and one is due or can share a proposal's frame."""
+        raft, is_due = self._raft, self.request_at <= now
+        if peer != raft.leader_id or not (is_due or (with_proposal and self.claims.has_delayed)):
             return []
         allocations = {each: pending.request for each, pending in self._allocations.pending.items()}
-        self._resend_at = now + RESEND_INTERVAL if self.claims.open or allocations else inf
+        if is_due:  # any other request gets no response, so it must not postpone the next one that does
+            self._resend_at = now + RESEND_INTERVAL if self.claims.open or allocations else inf
         claims, incarnation = self.claims.to_send(now), counted_incarnation(raft)
-        return [CoordinatorRequest(raft.current_term, raft.node_id, peer, claims, allocations, now, incarnation)]
+        return [
+            CoordinatorRequest(raft.current_term, raft.node_id, peer, claims, allocations, now, incarnation, is_due)
+        ]
 
     def ask_itself(self, now: float) -> None:
         for request in self.take_requests(self._raft.node_id, now):
@@ -106,7 +109,7 @@ class Coordinator:
         # A claim to rows needs a response only until its node has heard of the grant.
         granted = self.locks.granted_to(sender)
         is_owed = any(not each.rows or (each.key in granted and not each.granted_at) for each in request.claims)
-        if is_owed or request.allocations:
+        if (is_owed and request.needs_response) or request.allocations:
             self._owed_response.add(sender)
 
     def _is_intact(self, claim: WriteLockClaim) -> bool:
@@ -142,8 +145,17 @@ class Coordinator:
         )
 
     def _leads(self, request: CoordinatorRequest, now: float) -> bool:
-        """Whether no other leader can have committed anything before the request was sent. Reads use the same proof."""
-        return has_lease(self._raft, now) or proves_leadership(self._raft, request, request.incarnation)
+        """Whether no other leader can have committed anything before the node's granted claims were made.
+
+        A holder begins only when the entry of its grant is committed. If this leader appended that entry after the
+        claim had arrived, a majority still followed it then, which is all that a heartbeat round would prove. The
+        other two proofs are those of reads.
+        """
+        return (
+            self.locks.has_granted_at_later_entries(request.sender)
+            or proves_leadership(self._raft, request, request.incarnation)
+            or has_lease(self._raft, now)
+        )
 
     # Both
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
@@ -24,7 +24,7 @@ from raftlog.coordinator.visibility import CHANGE_ROWS
 
 LEASE: Final = 3.0  # seconds that a claim lasts without being listed again
 ROW_LOCK_LIMIT: Final = 1.0  # seconds after which row locks end, because their holder may have been stopped
-RECONNECT_WITHIN: Final = 1.0  # the same, for a holder whose node has disconnected
+RECONNECT_WITHIN: Final = 0.5  # the same, for a holder whose node has disconnected
 HOLD_LIMIT: Final = 0.5  # seconds after which an entry that is held back is refused, so that its caller can queue
 ENDED: Final = 64  # keys that are remembered after their entry has ended the lock
 MAX_HELD: Final = 4_096  # payloads held back
@@ -43,6 +43,12 @@ class LockRequest:
     since: float
     expires_at: float
     index: int = 0  # the end of the log when the lock was granted, or 0 while it waits
+    # The end of the log when grant() first saw the claim. The leader appended all later entries after it was made.
+    queued_index: float = inf
+    made_at: float = field(init=False)  # the first value of `since`
+
+    def __post_init__(self) -> None:
+        self.made_at = self.since
 
     def describe(self, now: float) -> str:
         purpose = " for a schema change" if self.claim.is_schema_lock else ""
@@ -62,7 +68,7 @@ class LockTable:
     """The claims that hold a lock or wait for one, and the payloads that the write lock holds back."""
 
     def __init__(self) -> None:
-        self.requests: dict[bytes, LockRequest] = {}  # by key, in the order of their arrival
+        self.requests: dict[bytes, LockRequest] = {}  # by key, in the order of `made_at`
         self.holder: LockRequest | None = None  # the one that has the write lock
         self.held_back: deque[HeldBack] = deque()  # oldest first
         # The number and the bytes of all payloads in `held_back`.
@@ -113,11 +119,17 @@ class LockTable:
                 if not (request.index and claim.rows):
                     request.expires_at = now + LEASE
             elif not claim.granted_at:
-                self.requests[key] = LockRequest(claim, node_id, now, now + LEASE)
+                self._enqueue(LockRequest(claim, node_id, now - claim.waited, now + LEASE))
             elif not claim.rows and self.holder is None and self._last_key in (b"", key) and is_intact(claim):
                 # The write lock has lapsed or the leader has changed, but nobody has used the lock since.
                 self.holder = self.requests[key] = LockRequest(claim, node_id, now, now + LEASE, claim.granted_at)
                 self._last_key = key
+
+    def _enqueue(self, request: LockRequest) -> None:
+        """A claim that its node has sent late goes ahead of those that were made after it."""
+        self.requests[request.claim.key] = request
+        if request.claim.waited:
+            self.requests = dict(sorted(self.requests.items(), key=lambda item: item[1].made_at))
 
     def node_lost(self, node_id: str, now: float) -> None:
         """Drop the claims of a node that has disconnected. If it has the write lock, give it time to reconnect."""
@@ -138,6 +150,7 @@ class LockTable:
         # What earlier claims lock -> whether one of them is exclusive.
         taken: dict[RowName, bool] = {_DATABASE: True} if self.is_closed else {}
         for key, request in self.requests.items():
+            request.queued_index = min(request.queued_index, last_index)
             is_free = True
             for row, is_exclusive in request.claim.rows or [(_DATABASE, True)]:
                 is_free &= row not in taken or not (is_exclusive or taken[row])
@@ -154,6 +167,11 @@ class LockTable:
     def granted_to(self, node_id: str) -> dict[bytes, int]:
         """Return the key of each of the node's claims that holds its lock, and the index at which it was granted."""
         return {key: each.index for key, each in self.requests.items() if each.index and each.node_id == node_id}
+
+    def has_granted_at_later_entries(self, node_id: str) -> bool:
+        """Return whether each of the node's grants is at an entry that was appended after its claim had arrived."""
+        granted = (each for each in self.requests.values() if each.index and each.node_id == node_id)
+        return all(each.index > each.queued_index for each in granted)
 
     # Payloads that are held back
 

@@ -32,6 +32,8 @@ class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
     granted_at: int = 0
     # The rows to lock instead of the whole database, and whether each is locked exclusively (rule: row locks).
     rows: tuple[tuple[RowName, bool], ...] = ()
+    # Seconds that it has waited for the write lock when its node sends it, which give it its place in the queue.
+    waited: float = 0.0
 
 
 class ClaimStatus(enum.IntEnum):
@@ -48,7 +50,7 @@ class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
     status: ClaimStatus
     index: int = 0
     reason: str = ""
-    # Whether the leader was sure to lead, so that this host has applied everything committed before the claim.
+    # Whether the leader still led after the claim was made, so that this host has everything committed before that.
     is_fresh: bool = False
 
 
@@ -75,6 +77,8 @@ class CoordinatorRequest(Message, frozen=True, tag="cq"):
     allocations: dict[int, KeyRequest]  # by an ID that the sender chooses
     sent_at: float
     incarnation: str = ""  # as in ReadIndexRequest
+    # False if it only adds claims to a proposal. The leader then responds when it has something to grant.
+    needs_response: bool = True
 
 
 class CoordinatorResponse(Message, frozen=True, tag="cr"):
@@ -85,4 +89,4 @@ class CoordinatorResponse(Message, frozen=True, tag="cr"):
     allocated: dict[int, AllocatedKeys]
     holder: str  # a description of who has the write lock, or "" if it is free
     sent_at: float
-    is_fresh: bool  # see ClaimAnswer
+    is_fresh: bool  # as in ClaimAnswer, once the index of a grant has been committed

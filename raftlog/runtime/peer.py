@@ -89,7 +89,8 @@ class Peer:
                 self._has_more = False
                 break
         if self.peer == state.raft.leader_id:
-            messages += state.coordinator.take_requests(self.peer, now)  # a claim must precede its proposal
+            # A claim must precede its proposal.
+            messages += state.coordinator.take_requests(self.peer, now, with_proposal=bool(state.proposals.to_forward))
             if (forward := state.proposals.take_forward(self.peer)) is not None:
                 messages.append(forward)
                 self._has_more = True

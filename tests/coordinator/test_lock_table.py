@@ -153,3 +153,24 @@ def test_the_number_and_the_bytes_of_held_payloads_are_limited(monkeypatch):
             patch.setattr(f"raftlog.coordinator.lock_table.{name}", limit)
             assert table.has_room([entry])
             assert not table.has_room([entry, entry])
+
+
+def test_a_claim_that_is_sent_late_keeps_its_place():
+    table = held()
+    report(table, "c", claim(OTHERS, 1), now=1.0)
+    report(table, "c", claim(OTHERS, 1), claim(OTHERS, 2), now=2.0)
+    report(table, "b", claim(MINE), claim(MINE, 2, waited=1.0), now=2.5)
+    assert table.grant(8, 2.5) == []
+    assert [each.claim.key for each in table.waiting] == [
+        claim(*each).key for each in ((OTHERS, 1), (MINE, 2), (OTHERS, 2))
+    ]
+
+
+def test_the_locks_of_a_node_that_has_died_pass_on_within_a_second():
+    table, rows = held(), ((("book", 1), True),)
+    report(table, "b", claim(MINE), claim(MINE, 2), claim(MINE, 3, rows=rows))
+    report(table, "c", claim(OTHERS, 1), claim(OTHERS, 2, rows=rows))
+    table.grant(7, 0.0)
+    table.node_lost("b", 0.0)
+    table.expire(0.75)  # the rest of the second is for the next holder's commit
+    assert [each.node_id for each in table.grant(7, 0.75)] == ["c", "c"]

@@ -2,12 +2,14 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION
 from raftlog.coordinator.claims import Claims
+from raftlog.coordinator.coordinator import RESEND_INTERVAL, Coordinator
 from raftlog.coordinator.lock_table import HOLD_LIMIT, LockTable
 from raftlog.coordinator.messages import ClaimStatus, CoordinatorResponse
 from raftlog.runtime.ports import APPLIED, ForwardProposals
@@ -198,6 +200,56 @@ def test_a_node_that_is_too_slow_twice_pauses(raft):
     assert [node.reports(now) for now in (3.5, 5.9, 6.0)] == [False, False, True]
 
 
+@pytest.fixture
+def queued(raft):
+    """The coordinator of a follower that has sent one claim, which the leader has not granted."""
+    raft.follow("a", 2)
+    raft.commit_index, raft.log, raft.recovery_id, raft.incarnation = 0, None, 0, ""
+    coordinator = Coordinator(raft, 1, bool)
+    coordinator.claims.claim(claim(MINE), print, bool, 0.0)
+    assert len(coordinator.take_requests("a", 0.0)) == 1
+    return coordinator
+
+
+def test_a_claim_behind_another_one_of_its_node_travels_with_the_next_proposal_and_gets_no_response(queued):
+    queued.claims.claim(claim(MINE, 2), print, bool, 0.0625)
+    assert queued.take_requests("a", 0.0625) == []
+    [request] = queued.take_requests("a", 0.1875, with_proposal=True)
+    assert [each.waited for each in request.claims] == [0.1875, 0.125]
+    assert queued.take_requests("a", 0.2, with_proposal=True) == []
+    [repeated] = queued.take_requests("a", RESEND_INTERVAL)
+
+    leading = FakeRaft()
+    leading.node_id, leading.log = "a", Mock(last_index=7)
+    leading.lead(2)
+    leader = Coordinator(leading, 1, bool)
+    leader._leads = lambda request, now: False
+    report(leader.locks, "c", claim(OTHERS))
+    leader.locks.grant(7, 0.0)
+    for each, responses in ((request, 0), (repeated, 1)):
+        leader.receive_request(each, 0.3)
+        assert len(leader.respond(0.3)[0]) == responses
+        assert len(leader.locks.waiting) == 2
+
+
+@pytest.mark.parametrize(
+    "urgent",
+    [claim(MINE, 2, timeout=0.1), claim(MINE, 2, rows=((("book", 1), True),)), claim(MINE, 2, granted_at=7)],
+    ids=["short timeout", "rows", "renewal"],
+)
+def test_other_claims_are_sent_at_once(queued, urgent):
+    queued.claims.claim(urgent, print, bool, 0.1)
+    assert len(queued.take_requests("a", 0.1)) == 1
+
+
+def test_a_claim_is_sent_at_once_if_the_earlier_one_has_been_granted_and_may_be_over(queued, raft):
+    raft.commit_index = raft.last_applied = 7
+    queued.receive_response(CoordinatorResponse(2, "a", "b", {claim(MINE).key: 7}, {}, "it", 0.0, True), 0.05)
+    assert len(queued.claims.take_ready(0.05)) == 1
+    queued.claims.claim(claim(MINE, 2), print, bool, 0.1)
+    assert len(queued.take_requests("a", 0.1)) == 1
+
+
 # Whole nodes with real threads
 
 
@@ -288,6 +340,23 @@ def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority
             answer = ask(cluster, node_id, claim(MINE, number, timeout=20.0))
             assert answer.is_fresh == (count == 3 and node_id == follower)
             cluster.servers[node_id].release_write_lock(claim(MINE, number).key)
+
+
+@pytest.mark.parametrize(("count", "has_written"), [(3, True), (3, False), (5, True)])
+def test_a_grant_at_an_entry_that_is_newer_than_its_claim_needs_no_heartbeat_round(count, has_written):
+    """The second claim is the leader's own or, with five nodes, one whose node is no majority with the leader."""
+    with Cluster(count) as cluster, ThreadPoolExecutor() as pool:
+        leader, (first, second, *_) = cluster.leader(), cluster.followers()
+        mine = take(cluster, first, MINE)
+        waiting = pool.submit(ask, cluster, leader if count == 3 else second, claim(OTHERS, timeout=20.0))
+        state = cluster.servers[leader].state
+        cluster.wait(lambda: state.call_locked(lambda raft, now: state.coordinator.locks.waiting), "it waits")
+        if has_written:
+            cluster.propose(first, [payload(MINE)])
+        else:
+            cluster.servers[first].release_write_lock(mine.key)
+        assert (waiting.result().status, waiting.result().is_fresh) == (HELD, has_written)
+        assert cluster.raft(leader).leadership.read_round == 0
 
 
 def test_every_renewal_that_waits_is_answered_when_the_lock_is_released():

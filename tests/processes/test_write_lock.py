@@ -163,3 +163,18 @@ def test_a_holder_that_is_killed_or_stopped_loses_its_lock(application):
     assert stopped.run("ROLLBACK") == []
     assert stopped.run("BEGIN") == []
     assert stopped.run(READ) == [[before + 1]]
+
+
+def test_a_holder_whose_node_is_killed_loses_its_lock(cluster, application):
+    dying = cluster.followers[0]
+    holder, waiter = application(dying.node_id), application(cluster.leader.node_id)
+    [[before]] = waiter.run(READ)
+    holder.begin(timeout=60)
+    write(holder)
+    dying.kill()
+    waiter.begin(timeout=int(LEASE) - 1)  # too short for a lock that only lapses
+    write(waiter)
+    assert waiter.run("COMMIT") == []
+    dying.start()
+    assert holder.run("COMMIT") == "WriteLockLost"
+    assert holder.run(READ) == [[before + 1]]

@@ -369,8 +369,10 @@ class SimulatedNode(NodeCalls):
             send(message, waited)
         else:
             return True
-        for request in self.state.coordinator.take_requests(peer, now) if self.simulation.has_write_locks else ():
-            send(request, waited)
+        if self.simulation.has_write_locks:
+            with_proposal = bool(self.state.proposals.to_forward)
+            for request in self.state.coordinator.take_requests(peer, now, with_proposal=with_proposal):
+                send(request, waited)
         forward = self.state.proposals.take_forward(peer)
         if forward is not None:
             send(forward, waited)

@@ -101,8 +101,8 @@ class Holders:
         receive_request, receive_response = Coordinator.receive_request, Coordinator.receive_response
         take_requests = Coordinator.take_requests
 
-        def requests_sent(coordinator: Coordinator, peer: str, now: float) -> list[CoordinatorRequest]:
-            for request in (requests := take_requests(coordinator, peer, now)):
+        def requests_sent(coordinator: Coordinator, peer: str, now: float, **options: bool) -> list[CoordinatorRequest]:
+            for request in (requests := take_requests(coordinator, peer, now, **options)):
                 self._sent.setdefault((request.sender, now), []).append([each.key for each in request.claims])
             return requests
 
