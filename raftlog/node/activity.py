@@ -146,7 +146,13 @@ class ActivityMonitor(Component):
         event, delay = self._delay()
         if event is not None:
             return [(event, delay)] * len(waits)
-        peers = self._service.state.raft.configuration.servers.keys() - {self._node_id}
+        state = self._service.state
+        with state.monitor:
+            holder = state.coordinator.claims.known_holder(clock.monotonic())
+            peers = state.raft.configuration.servers.keys() - {self._node_id}
+        # Long queues for the write lock are normal under load, and the leader names the holder to each node in them.
+        if holder and all(each.event is WaitEvent.LOCK and not each.subjects for each in waits):
+            return [(WaitEvent.LOCK, holder)] * len(waits)
         others = ask_members(peers, lambda peer: self._ask(peer, REQUEST, {}, PEER_TIMEOUT))
         nodes = [self.describe({}), *others.values()]
         holders = [each for node in nodes for each in node.activities if not each.event]

@@ -5,6 +5,9 @@ from unittest.mock import MagicMock
 import pytest
 
 from raftlog.client.waits import Activity, ProcessReport, WaitEvent
+from raftlog.cluster.activity import NodeActivity
+from raftlog.coordinator.claims import Claims
+from raftlog.coordinator.messages import CoordinatorResponse
 from raftlog.node.activity import COMMITTING, ActivityMonitor
 from raftlog.runtime import clock
 from raftlog.runtime.apply_pace import NOW, ApplyPace
@@ -41,3 +44,17 @@ def test_a_node_applies_entries_at_once_while_a_process_reads_the_change_feed(ha
     report = ProcessReport("shell", [], {}, {}, {}, has_read_feed)
     ActivityMonitor(service, MagicMock(), "default").receive({"report": report})
     assert (pace.due_at(1, is_awaited=False) == NOW) is has_read_feed
+
+
+@pytest.mark.parametrize(
+    ("event", "age", "requests"), [(WaitEvent.LOCK, 0.0, 0), (WaitEvent.LOCK, 60.0, 2), (WaitEvent.COMMIT, 0.0, 2)]
+)
+def test_a_queue_for_the_write_lock_is_explained_without_asking_other_hosts(event, age, requests):
+    service, ask = MagicMock(), MagicMock(return_value={"delay": ""})
+    service.state.raft.node_id, service.state.raft.configuration.servers = "a", dict.fromkeys("abc")
+    claims = service.state.coordinator.claims = Claims(service.state.raft)
+    claims.receive(CoordinatorResponse(2, "c", "a", {}, {}, HOLDER, 0.0, False), clock.monotonic() - age)
+    monitor = ActivityMonitor(service, ask, "default")
+    monitor._delay, monitor.describe = lambda: (None, ""), lambda arguments: NodeActivity("")
+    assert monitor._explain([Activity(event, "shell", 1.0)]) == [(event, "" if requests else HOLDER)]
+    assert ask.call_count == requests
