@@ -41,8 +41,7 @@ def allowed_staleness() -> float:
 def is_fresh(log: TransactionLog, read_tables: ReadTables = all_tables) -> bool:
     """Return whether a statement can run without wait(). Sends no message."""
     if allowed := allowed_staleness():
-        # A lease would keep the process from getting the recent read index with which it outlasts an outage.
-        return allowed == math.inf
+        return allowed == math.inf  # with a finite limit, wait() renews its confirmation in the background
     lease = log.read_lease()
     if lease is None or lease.marks == EVERYTHING:
         return False

@@ -16,7 +16,7 @@ from raftlog.client.exceptions import (
     TransactionTooLarge,
 )
 from raftlog.client.primary_rounds import confirm_primary
-from raftlog.client.read_rounds import confirm, current_rounds
+from raftlog.client.read_rounds import confirm, current_rounds, read_lease
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import InlineLog, TransactionLog
 from raftlog.client.waits import Wait, WaitEvent
@@ -137,10 +137,7 @@ class NodeLog:
             ) from error
 
     def read_lease(self) -> Lease | None:
-        try:
-            return propose.current_session().proposer.read_lease()
-        except NodeUnavailable:  # confirm_reads() reports it
-            return None
+        return read_lease()
 
     def confirm_reads(self, max_age: float) -> None:
         confirm(max_age, self.timeout, accepts_lease=not max_age)

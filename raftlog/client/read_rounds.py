@@ -17,8 +17,10 @@ from raftlog.client import effects, propose
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.exceptions import ReadNotConfirmed, TooStale
 from raftlog.client.waits import Wait, WaitEvent
+from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock, forks
+from raftlog.runtime.lease_page import Lease
 from raftlog.runtime.ports import LONG_ENTRY, Proposer
 
 ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout before another one is sent
@@ -44,14 +46,13 @@ class _Request(PendingAnswer[Confirmed | Exception]):
 
 
 class ReadRounds:
-    """The read requests of one process to one proposer. Thread-safe. `accepts_lease` is as for Proposer.read()."""
+    """The read requests of one process to one proposer, which do not rely on a lease. Thread-safe."""
 
-    def __init__(self, proposer: Proposer, accepts_lease: bool = False) -> None:
+    def __init__(self, proposer: Proposer) -> None:
         self.proposer = proposer
-        self._read = partial(proposer.read, accepts_lease=True) if accepts_lease else proposer.read
         # Whether no other host can have committed anything. Only a HostProposer can tell.
         self.is_alone = getattr(proposer, "is_alone", bool)
-        # The newest answer, if any, for recent(). _end() changes it with the lock held.
+        # The newest answer, if any, for recent(). Changes: note().
         self.newest: Confirmed | None = None
         # Protects the fields below. The proposer is called without it.
         self._lock = threading.Lock()
@@ -97,6 +98,11 @@ class ReadRounds:
         if age > max_age / 2:
             self.refresh(timeout)
         return newest
+
+    def note(self, confirmed: Confirmed) -> None:
+        """Remember a confirmation. If two threads race, the older one may stay, which only costs a request."""
+        if (newest := self.newest) is None or confirmed.as_of > newest.as_of:
+            self.newest = confirmed
 
     def too_stale(self, max_age: float, why: ReadNotConfirmed) -> TooStale:
         """Return the error for a read that found no recent answer and got no new one."""
@@ -145,6 +151,9 @@ class ReadRounds:
             except NodeUnavailable as error:
                 request = self._end(request, not_confirmed(str(error)))
 
+    def _read(self, timeout: float, done: ReadDone) -> None:
+        self.proposer.read(timeout, done)
+
     def _answered(self, request: _Request, index: int, reason: str) -> None:
         """The proposer's callback. If `index` is 0, nothing was confirmed and `reason` says why."""
         self._send(self._end(request, Confirmed(index, request.as_of) if index else not_confirmed(reason)))
@@ -152,9 +161,9 @@ class ReadRounds:
     def _end(self, request: _Request, answer: Confirmed | Exception) -> _Request | None:
         """Deliver the answer to the callers and return the next request to send."""
         following = None
+        if isinstance(answer, Confirmed):
+            self.note(answer)
         with self._lock:
-            if isinstance(answer, Confirmed) and (self.newest is None or answer.as_of > self.newest.as_of):
-                self.newest = answer
             if self._in_flight is request:  # otherwise it was overdue, and another one was sent
                 self._in_flight = None
                 following = self._next
@@ -162,6 +171,20 @@ class ReadRounds:
                     self._begin(following)
         request.set(answer)
         return following
+
+
+class LeasedRounds(ReadRounds):
+    """The requests that accept a lease. A caller that does not must never share them."""
+
+    def __init__(self, rounds: ReadRounds) -> None:
+        super().__init__(rounds.proposer)
+        self._rounds = rounds
+
+    def _read(self, timeout: float, done: ReadDone) -> None:
+        self.proposer.read(timeout, done, accepts_lease=True)
+
+    def note(self, confirmed: Confirmed) -> None:
+        self._rounds.note(confirmed)
 
 
 def not_confirmed(reason: str) -> ReadNotConfirmed:
@@ -179,20 +202,33 @@ def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
     return answer
 
 
-# Caches the newest proposer's ReadRounds. Threads that race to create them may get one each, which costs a request.
-_rounds_of = lru_cache(maxsize=2)(ReadRounds)
+# The rounds of the newest proposer. Threads that race to create them may get one each, which costs a request.
+_rounds_of = lru_cache(maxsize=1)(ReadRounds)
+_leased_rounds_of = lru_cache(maxsize=1)(LeasedRounds)
 # A forked child starts afresh, because the answers to pending requests go to the parent.
 forks.in_child(_rounds_of.cache_clear)
 
 
-def current_rounds(*, accepts_lease: bool = False) -> ReadRounds:
+def current_rounds() -> ReadRounds:
     """Return this process's ReadRounds. Raises ReadNotConfirmed if the process cannot have a node."""
     try:
         proposer: Any = propose.current_session().proposer
         # Tests may have several hosts in one process (raftlog.testing.cluster). Each confirms its own reads.
-        return _rounds_of(getattr(proposer, "of_this_thread", proposer), accepts_lease)
+        return _rounds_of(getattr(proposer, "of_this_thread", proposer))
     except NodeUnavailable as error:
         raise not_confirmed(str(error)) from error
+
+
+def read_lease() -> Lease | None:
+    """See TransactionLog.read_lease()."""
+    try:
+        rounds = current_rounds()
+    except ReadNotConfirmed:  # confirm() reports it
+        return None
+    as_of, lease = clock.monotonic(), rounds.proposer.read_lease()
+    if lease is not None and not lease.marks:  # max_staleness() may need that during an outage
+        rounds.note(Confirmed(0, as_of))
+    return lease
 
 
 @forks.using_node
@@ -200,7 +236,7 @@ def confirm(max_age: float, timeout: float, *, accepts_lease: bool = False) -> C
     """See TransactionLog.confirm_reads(). Waits for `timeout` seconds, and longer while a long entry is applied."""
     rounds = None
     try:
-        rounds = current_rounds(accepts_lease=accepts_lease)
+        rounds = _leased_rounds_of(current_rounds()) if accepts_lease else current_rounds()
         while True:
             asked_at = clock.monotonic()
             try:

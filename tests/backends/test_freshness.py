@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from django.core.management.base import BaseCommand
-from django.core.signals import request_finished, request_started
 from django.db import OperationalError, close_old_connections, connection, connections, transaction
 from django.db.migrations.loader import MigrationLoader
 from django.http import HttpResponse
@@ -20,6 +19,8 @@ from raftlog.admin.site import despite_outage
 from raftlog.client.effects import Effects
 from raftlog.exceptions import TransactionNotProposed
 from raftlog.runtime import clock
+from raftlog.runtime.lease_page import Lease
+from raftlog.runtime.table_marks import ANY_ROWS
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
 from tests.client.test_reads import Note, add_note
@@ -62,28 +63,32 @@ def read_twice():
     return Note.objects.count(), Note.objects.count()
 
 
-def test_only_the_first_statement_of_a_unit_of_work_waits(node):
-    read_twice()
-    close_old_connections()
-    assert node.reads == 0
-    read_twice()
-    assert node.reads == 1
-    connection.close()
-    connection.ensure_connection()
-    assert node.reads == 1
+def test_without_a_lease_every_query_outside_a_transaction_waits(node):
     read_twice()
     assert node.reads == 2
-    with transaction.atomic():
-        read_twice()
-    read_twice()
-    assert node.reads == (3 if connection.vendor == "sqlite" else 4)  # the primary may have been ahead of this host
-
-
-def test_a_request_and_its_transaction_share_a_confirmation(node):
     close_old_connections()
+    connection.close()
+    connection.ensure_connection()
+    assert node.reads == 2
+
+
+def test_with_a_lease_no_query_waits_in_any_thread(node):
+    node.read_lease = lambda: Lease(until=math.inf)
+    read_twice()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(read_twice).result()
+        pool.submit(connections.close_all).result()
+    assert node.reads == 0
+
+
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
+@pytest.mark.parametrize(("marks", "reads"), [(0, 0), (ANY_ROWS, 1)])
+def test_a_transaction_waits_once_if_any_table_is_marked(node, marks, reads):
+    """Its snapshot must be fresh for the tables of its later queries too."""
+    node.read_lease = lambda: Lease(math.inf, marks)
     with transaction.atomic():
         read_twice()
-    assert node.reads == 1
+    assert node.reads == reads
 
 
 @pytest.mark.parametrize("node", ["sqlite"], indirect=True)
@@ -107,14 +112,9 @@ def test_an_optimistic_transaction_that_starts_with_a_write_sees_earlier_commits
         assert Note.objects.filter(text="late").update(text="seen") == 1
 
 
-def test_any_other_read_is_at_most_a_second_old(node, now):
-    now[0] += 0.6
-    read_twice()
-    assert node.reads == 1  # in the background
+def test_a_later_query_fails_at_once_when_its_host_has_neither_a_lease_nor_a_leader(node):
+    Note.objects.count()
     node.confirms = lambda: NO_LEADER
-    now[0] += 0.9
-    read_twice()
-    now[0] += 0.2
     with pytest.raises(OperationalError, match=r"no leader confirmed .* max_staleness"):
         Note.objects.count()
 
@@ -173,6 +173,16 @@ def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(no
         Note.objects.count()
 
 
+def test_max_staleness_counts_from_the_last_query_that_a_lease_has_confirmed(node, now):
+    now[0] += 100
+    node.read_lease = lambda: Lease(until=math.inf)
+    Note.objects.count()
+    node.read_lease, node.confirms = lambda: None, lambda: NO_LEADER
+    now[0] += 5
+    with raftlog.max_staleness(30):
+        assert read_twice() == (0, 0)
+
+
 @override_settings(RAFTLOG={"MAX_STALENESS": math.inf})
 @pytest.mark.parametrize("node", ["sqlite"], indirect=True)
 def test_a_site_can_prefer_local_reads(node):
@@ -182,11 +192,9 @@ def test_a_site_can_prefer_local_reads(node):
         read_twice()
     node.unavailable = False
     with raftlog.linearizable():
-        read_twice()
         assert node.reads == 1
-        with transaction.atomic():
-            read_twice()
-        assert node.reads == 2
+        read_twice()
+        assert node.reads == 3
 
 
 @pytest.mark.parametrize("node", ["sqlite"], indirect=True)
@@ -195,31 +203,6 @@ def test_foreign_keys_are_switched_on_again_after_a_migration_although_there_is_
     close_old_connections()
     connection.enable_constraint_checking()
     assert node.reads == 0
-
-
-def test_a_thread_of_a_pool_waits_once_for_each_request_of_its_process(node, now):
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(read_twice).result()
-        for _ in range(2):
-            node.reads = 0
-            now[0] += 0.01
-            request_started.send(None)
-            pool.submit(read_twice).result()
-            pool.submit(read_twice).result()
-            request_finished.send(None)
-            assert node.reads == 1
-        pool.submit(connections.close_all).result()
-
-
-def test_a_request_does_not_wait_again_because_another_has_begun(node, now):
-    request_started.send(None)
-    read_twice()
-    now[0] += 0.01
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(request_started.send, None).result()
-    read_twice()
-    request_finished.send(None)
-    assert node.reads == 1
 
 
 @pytest.mark.parametrize("query", ["", "?early"])
