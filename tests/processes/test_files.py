@@ -22,11 +22,13 @@ SHORT_LOG = {"SEGMENT_BYTES": 1 << 20, "COMPACT_LOG_BYTES": 8 << 20, "KEEP_LOG_B
 # Runs each line of its input, and answers with the value of `result`.
 SHELL = """
 import json, os, sys
+from django.apps import apps
 from django.core.files.base import ContentFile
 from django.core.files.storage import default_storage as storage
 from django.db import connection, transaction
 from raftlog.exceptions import RaftlogError
-from tests.processes.shelf.models import Book
+if apps.is_installed("tests.processes.shelf"):
+    from tests.processes.shelf.models import Book
 save = lambda name, data: storage.save(name, ContentFile(data))
 scope = globals() | locals()
 for line in sys.stdin:
