@@ -77,13 +77,8 @@ def end_lease(state: ServerState) -> None:
     state.as_leader.lease_is_over = True
 
 
-def has_lease(state: ServerState, now: float) -> bool:
-    """Whether nobody else can have become leader by `now`, and this server knows all that was committed before."""
-    return now < lease_end(state)
-
-
 def lease_end(state: ServerState) -> float:
-    """When the leader's lease ends, or -inf if this server has none."""
+    """Until when no other server can lead, or -inf. Meanwhile this one knows all that was committed before."""
     leadership = state.leadership
     if state.role is not Role.LEADER or leadership is None or not state.settings.read_lease:
         return -inf

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
-from raftlog.consensus.leases import has_lease
 from raftlog.consensus.raft import Raft
 from raftlog.consensus.reads import counted_incarnation, proves_leadership
 from raftlog.consensus.state import Role
@@ -141,21 +140,18 @@ class Coordinator:
             allocated=self._sequences.allocated[node],
             holder=holder.describe(now) if holder else "",
             sent_at=request.sent_at,
-            is_fresh=self._leads(request, now),
+            is_fresh=self._leads(request),
         )
 
-    def _leads(self, request: CoordinatorRequest, now: float) -> bool:
+    def _leads(self, request: CoordinatorRequest) -> bool:
         """Whether no other leader can have committed anything before the node's granted claims were made.
 
         A holder begins only when the entry of its grant is committed. If this leader appended that entry after the
         claim had arrived, a majority still followed it then, which is all that a heartbeat round would prove. The
-        other two proofs are those of reads.
+        other proof is that of reads. The leader's lease is not used, because no write may depend on a clock.
         """
-        return (
-            self.locks.has_granted_at_later_entries(request.sender)
-            or proves_leadership(self._raft, request, request.incarnation)
-            or has_lease(self._raft, now)
-        )
+        is_proved = self.locks.has_granted_at_later_entries(request.sender)
+        return is_proved or proves_leadership(self._raft, request, request.incarnation)
 
     # Both
 

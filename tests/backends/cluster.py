@@ -66,6 +66,12 @@ class Host:
     def confirm_reads(self, max_age: float) -> None:
         """The test decides how far this host lags."""
 
+    def read_index(self) -> int:
+        """Unlike a lease, this cannot be wrong."""
+        if self.cluster.entries:
+            self.catch_up()
+        return len(self.cluster.entries)
+
     def catch_up(self, upto: int | None = None) -> ApplyResult:
         for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
             self.apply_results.append(self.applier.apply_alone(index, self.cluster.entries[index - 1]))

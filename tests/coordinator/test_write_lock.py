@@ -2,12 +2,14 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
 from raftlog.consensus.entries import COMMAND, KEY, TRANSACTION
+from raftlog.consensus.settings import RaftSettings
 from raftlog.coordinator.claims import Claims
 from raftlog.coordinator.coordinator import RESEND_INTERVAL, Coordinator
 from raftlog.coordinator.lock_table import HOLD_LIMIT, LockTable
@@ -332,7 +334,9 @@ def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it
 
 
 @pytest.mark.parametrize("count", [3, 5])
-def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority(count):
+def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority(count, monkeypatch):
+    """The leader's lease is no proof, because a write that changes nothing would then depend on a clock."""
+    monkeypatch.setattr("tests.runtime.cluster.RaftSettings", partial(RaftSettings, read_lease=True))
     with Cluster(count) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         cluster.wait(lambda: cluster.raft(leader).progress[follower].acked_round, "the follower has answered a round")

@@ -45,7 +45,15 @@ from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.contention import ROW_ATTEMPTS
-from raftlog.client.exceptions import DatabaseLocked, NotReplicable, TransactionConflict, WriteLockLost, retry_error
+from raftlog.client.exceptions import (
+    DatabaseLocked,
+    NotReplicable,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    WriteLockLost,
+    retry_error,
+)
 from raftlog.client.node_log import NodeLog
 from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
@@ -277,11 +285,25 @@ class Transaction(BaseTransaction):
         self.read_ahead()
         self.file.check()
         self._wait(self.cluster.before_write, attempt=attempt)
-        if self.state is State.BEGUN and (self.cluster.held or not attempt):  # see _run_alone() for single statements
-            self.wait_until_fresh(writes=True)
+        if self.cluster.held or not attempt:  # see _run_alone() for single statements
+            self._wait_before_writing()
         self._take_hosts_write_lock()
         self.start_capturing()
         self.pausing.watch()
+
+    def _wait_before_writing(self) -> None:
+        """A write that changes nothing has no entry to certify, so a holder of the lock does not rely on a lease."""
+        if self.cluster.held is not None and not self._is_fresh_anyway():
+            self._take_read_index()
+        elif self.state is State.BEGUN:
+            self.wait_until_fresh(writes=True)
+
+    def _take_read_index(self) -> None:
+        """Wait until this host has every earlier commit, whatever the clocks do. Raises TransactionNotProposed."""
+        try:
+            self.lock.outside(self.log.read_index)
+        except ReadNotConfirmed as error:
+            raise TransactionNotProposed(f"nothing was done: {error}") from error
 
     def start_capturing(self) -> None:
         """Begin SQLite's own write transaction. The caller has taken the host's write lock."""
@@ -307,8 +329,7 @@ class Transaction(BaseTransaction):
             if self._wait(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
                 return
             self._wait(self.cluster.take)
-            if self.state is State.BEGUN:
-                self.wait_until_fresh(writes=True)
+            self._wait_before_writing()
         timeout = max(timeout, self.log.timeout)  # the node may be applying entries
         if not self._wait(self.write_lock.take, timeout, ahead=True):
             raise locked("another connection on this host is writing", timeout)
@@ -396,7 +417,7 @@ class Transaction(BaseTransaction):
             self.start_writing(attempt if contention is None or contention.needs_write_lock(attempt) else 1)
             is_optimistic = not self.cluster.is_requested
             run()
-            self.commit()
+            self.commit(is_alone=True)
         except BaseException as error:
             self.rollback()
             if not is_optimistic or self._has_proposed or not isinstance(error, (sqlite3.Error, IntegrityError)):
@@ -473,7 +494,7 @@ class Transaction(BaseTransaction):
 
     # Commit and rollback
 
-    def commit(self) -> None:
+    def commit(self, *, is_alone: bool = False) -> None:
         """End the transaction, through the log if it changed anything. Raises an error unless the entry is applied.
 
         As in SQLite, the transaction stays open if its rows violate a deferred foreign key.
@@ -494,7 +515,7 @@ class Transaction(BaseTransaction):
             else:
                 self.read_ahead()
                 self._check_foreign_keys()
-                self._commit_changes()
+                self._commit_changes(is_alone=is_alone)
 
     def _check_foreign_keys(self) -> None:
         with self.internal():
@@ -514,10 +535,12 @@ class Transaction(BaseTransaction):
         self.capture.committed()
         self._abandon()
 
-    def _commit_changes(self) -> None:
+    def _commit_changes(self, *, is_alone: bool) -> None:
         """Commit through the log if anything changed. Raises an error unless the entry is applied."""
         try:
             write_set = self._collect()
+            if write_set is None and not (is_alone or self.cluster.is_requested or freshness.allowed_staleness()):
+                self._certify_locally()
             if write_set is not None and write_set.is_schema:
                 self._dry_run(write_set)
             self._roll_back_locally()
@@ -525,6 +548,16 @@ class Transaction(BaseTransaction):
                 raise self._refused(apply_result)
         finally:
             self._abandon()
+
+    def _certify_locally(self) -> None:
+        """Raise TransactionConflict if an optimistic transaction whose writes changed nothing saw outdated rows.
+
+        Its snapshot may rest on a lease. With a wrong clock, an UPDATE that restores a row's earlier value would
+        otherwise be acknowledged and lost (rule: read leases).
+        """
+        self.pausing.pause()
+        self._take_read_index()
+        self.pausing.resume()
 
     def _collect(self) -> WriteSet | None:
         """Return the write set, or None if nothing changed."""

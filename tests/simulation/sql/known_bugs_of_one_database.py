@@ -26,7 +26,7 @@ def _loop_reads_unconfirmed() -> list[Patch]:
 
 @mutation("grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql")
 def _grant_always_fresh() -> list[Patch]:
-    return [(Coordinator, "_leads", lambda self, report, now: True)]
+    return [(Coordinator, "_leads", lambda self, report: True)]
 
 
 @mutation("read-skips-rows", "a read waits for none of the entries that its host knows are committed", workload="sql")
