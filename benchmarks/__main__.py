@@ -5,9 +5,9 @@ each host are compared with the writes that were acknowledged. This requires Lin
 servers are not installed is skipped.
 
 systems:
-  postgresql, galera, raftlog-sqlite, raftlog-pg
+  postgresql, galera, sqlite (the stock backend, with all applications on one host), raftlog-sqlite, raftlog-pg
   Append -retry to add the retry middleware (without it, SQLite has transaction_mode IMMEDIATE), -snapshot for
-  snapshot isolation, and @DIRECTORY to use another checkout of raftlog.
+  snapshot isolation, -noleases to turn read leases off, and @DIRECTORY to use another checkout of raftlog.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from benchmarks.whole_site.network import Network
 from benchmarks.whole_site.systems import system_class
 from benchmarks.whole_site.workloads import WORKLOADS
 
-SYSTEMS = "postgresql,raftlog-sqlite,raftlog-sqlite-retry,raftlog-pg,galera"
+SYSTEMS = "postgresql,sqlite,raftlog-sqlite,raftlog-sqlite-retry,raftlog-pg,galera"
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:

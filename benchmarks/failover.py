@@ -1,5 +1,7 @@
 """How long nobody can write after the leader is gone: killed (SIGKILL), or silent (SIGSTOP, as a host that hangs).
 
+The same is measured for a killed follower that holds a read lease.
+
 A client on a surviving host writes one small entry after the other. The figure is the time from the signal to the first
 acknowledgement of a write that began after it. Each round has another leader.
 """
@@ -108,6 +110,25 @@ def outages(
     return found, healthy
 
 
+def outage_of_holder(cluster: ProcessCluster) -> float:
+    """Return the seconds without writes after a follower with a read lease is killed."""
+    leader = cluster[settle(cluster)]
+    holder = next(node for node in cluster if node is not leader)
+    holder.client().read(TIMEOUT, lambda index, reason: None, accepts_lease=True)
+    cluster.wait_for(lambda found: (found[holder.node_id] or {}).get("has_read_lease"), TIMEOUT, "it has a lease")
+    prober = Prober(leader)
+    prober.start()
+    try:
+        clock.sleep(WARM_UP)
+        struck = clock.monotonic()
+        holder.kill()
+        # A write that began while the signal was on its way may still have had the holder's answer.
+        return max(prober.first_begun_after(struck), prober.first_begun_after(struck)) - struck
+    finally:
+        prober.stop()
+        leader.kill()  # or it would withhold the next lease from this follower
+
+
 def main() -> None:
     parser = parser_for(__doc__)
     parser.add_argument("--rounds", type=int, default=50, help="failures of each kind (default: 50)")
@@ -119,7 +140,10 @@ def main() -> None:
         killed, healthy = outages(cluster, rounds, NodeProcess.kill, lambda leader: None)
         tell(f"the leader is stopped {rounds} times")
         silent, _ = outages(cluster, rounds, NodeProcess.pause, NodeProcess.resume)
+        tell(f"a follower with a lease is killed {rounds} times")
+        holders = [outage_of_holder(cluster) for _ in range(rounds)]
     found = {"No failure": healthy, "Leader killed": killed, f"Leader silent (election timeout {timeout:g} s)": silent}
+    found["Follower with a lease killed"] = holders
     rows = [[name, *(f"{1000 * quantile(times, q):.1f}" for q in (0.5, 0.9, 1))] for name, times in found.items()]
     print_table(["Time to the next write, ms", "Median", "90th percentile", "Maximum"], rows)
 

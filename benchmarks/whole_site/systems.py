@@ -11,6 +11,7 @@ import json
 import os
 import shutil
 import socket
+import sqlite3
 import sys
 from abc import ABC, abstractmethod
 from contextlib import closing
@@ -26,7 +27,7 @@ from raftlog.testing.processes import free_ports
 HOSTS: Final = "abc"
 ROOT: Final = Path(__file__).resolve().parents[2]
 GALERA: Final = Path("/usr/lib/galera/libgalera_smm.so")
-RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "snapshot", "retry"}
+RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "snapshot", "retry", "noleases"}
 
 
 def _as_user(user: str, command: list[Any]) -> list[Any]:
@@ -152,6 +153,21 @@ class Standbys(WithPostgreSQL):
         self.sql("a", "ANALYZE")
 
 
+class StockSQLite(System):
+    """All applications share one file on one host, which is the limit for writers that take turns."""
+
+    def missing(self) -> str:
+        return ""
+
+    def start(self) -> None:
+        with closing(sqlite3.connect(self.database("a")["NAME"])) as connection:
+            connection.execute("PRAGMA journal_mode = WAL")
+
+    def database(self, host: str) -> dict[str, Any]:
+        options = {"transaction_mode": "IMMEDIATE", "timeout": 20}
+        return {"ENGINE": "django.db.backends.sqlite3", "NAME": str(self.directory / "db.sqlite3"), "OPTIONS": options}
+
+
 class Raftlog(WithPostgreSQL):
     """Each host has its own node and database."""
 
@@ -205,6 +221,8 @@ class Raftlog(WithPostgreSQL):
             "SECRET_KEYS": ["a key for this benchmark only, long enough to be one"],
             "PROPOSAL_TIMEOUT": 30.0,
         }
+        if "noleases" in self.words:
+            raftlog["LEASES"] = False
         if "pg" in self.words:
             raftlog["PUBLISHED_CONNECTION"] = f"host={FAR}"
         else:
@@ -293,4 +311,4 @@ def system_class(name: str) -> type[System]:
     """Raises KeyError if there is no system with this name."""
     if name.startswith("raftlog-") and RAFTLOG_WORDS.issuperset(name.partition("@")[0].split("-")):
         return Raftlog
-    return {"postgresql": Standbys, "galera": Galera}[name]
+    return {"postgresql": Standbys, "sqlite": StockSQLite, "galera": Galera}[name]

@@ -15,7 +15,7 @@ WORKLOADS: Final = {
     "tpcc": "the same on --warehouses shared warehouses",
     "counter": 'update(n=F("n") + 1) of one row, outside a transaction',
     "mixed": "shop, but one request in ten is that of counter",
-    "stale": "browse, but raftlog skips the round trip that makes reads fresh",
+    "stale": "browse, but raftlog skips the check that makes reads fresh",
 }
 USERS_EACH: Final = 30  # for each application process
 PRODUCTS: Final = 300
