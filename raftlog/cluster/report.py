@@ -71,6 +71,7 @@ class NodeStatus(Struct, kw_only=True):
     log_time_ahead: float = 0.0  # on a leader, how far log time is ahead of a majority's clocks, if it is far ahead
     protocol_violations: int = 0
     waiting_proposals: int = 0
+    has_read_lease: bool = False
     write_lock: Section | None = None
     members: dict[str, MemberStatus] = {}
     former_members: dict[str, MemberStatus] = {}

@@ -88,6 +88,7 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
     yield GaugeMetricFamily("raftlog_drained", "1 if the host is drained.", int(status.drained))
     yield GaugeMetricFamily("raftlog_overdue_jobs", "Background jobs that seem to be stuck.", len(status.overdue))
     yield GaugeMetricFamily("raftlog_has_leader", "1 if a leader is known.", int(bool(status.leader_id)))
+    yield GaugeMetricFamily("raftlog_has_read_lease", "1 if this host holds a read lease.", int(status.has_read_lease))
     yield GaugeMetricFamily(
         "raftlog_apply_backlog", "Committed entries not applied here.", status.commit_index - status.last_applied
     )

@@ -9,6 +9,7 @@ from typing import Any
 from raftlog.cluster.report import MemberStatus, NodeStatus
 from raftlog.consensus.configuration import Configuration, configuration_as_data
 from raftlog.consensus.raft import Raft
+from raftlog.consensus.read_leases import holds_lease
 from raftlog.consensus.state import Role
 from raftlog.coordinator.lock_table import LockRequest
 from raftlog.runtime.consensus_state import ConsensusState
@@ -46,6 +47,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
             log_time_ahead=raft.log_time_ahead / 1_000_000,
             protocol_violations=state.violations,
             waiting_proposals=len(state.proposals),
+            has_read_lease=holds_lease(raft, now),
             write_lock=_write_lock(state, now),
             members=members,
             former_members=former_members([configuration for _, configuration in raft.log.configurations]),

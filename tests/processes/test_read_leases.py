@@ -68,6 +68,7 @@ def test_a_holder_whose_node_is_stopped_delays_a_commit_until_its_lease_has_ende
     holder = cluster.followers[0]
     reader, writer = cluster.shells[holder.node_id], cluster.shells[cluster.leader.node_id]
     wait_for_lease(reader)
+    wait_until(lambda: holder.status()["has_read_lease"], "the status shows the lease", timeout=90)
     holder.pause()
     try:
         assert writer("Group.objects.create(name='while it was stopped')") is None
