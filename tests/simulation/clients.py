@@ -1,6 +1,7 @@
 """Clients of a simulated cluster propose and read through any node, and record the answers.
 
-A client repeats a proposal on another node, with the same session and sequence number.
+A client repeats a proposal on another node, with the same session and sequence number. In runs with leases, most
+reads do what a query does (backends/freshness.py). If the clocks are wrong, those are left out of the history.
 """
 
 from __future__ import annotations
@@ -8,8 +9,9 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload
+from raftlog.consensus.entries import COMMAND, OPEN_SESSION, TRANSACTION, client_payload
 from raftlog.runtime.ports import APPLIED, REFUSED, Outcome
+from raftlog.runtime.table_marks import mark_of
 from tests.checkers.history import Operation
 from tests.simulation.kv_machine import command_body, decode_answer
 from tests.simulation.safety import Violation
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
     from tests.simulation.simulation import Simulation
 
 GIVE_UP_AFTER: Final = (1.0, 8.0)  # virtual seconds, drawn for each operation
+QUERY_TIME: Final = 0.05  # virtual seconds after a read by lease, or such reads would use up a run's events
 MAX_ITEMS: Final = 12  # a longer list is replaced, and not appended to
 
 
@@ -41,6 +44,7 @@ class SimulatedClient:
         # The operation that has no answer yet, and the payload that it proposes.
         self.operation: Operation | None = None
         self.payload = b""
+        self.accepts_lease = False  # whether the present read does
         # The number of the present operation. The client ignores answers to earlier ones.
         self.number = 0
         self.give_up_at = 0.0  # the virtual time after which the present operation is given up
@@ -60,15 +64,15 @@ class SimulatedClient:
         self.session_is_open = False
         self.sequence = 0
 
-    def _think(self) -> None:
-        self.simulation.after(self.rng.expovariate(1 / self.simulation.profile.think_time), self._begin)
+    def _think(self, at_least: float = 0.0) -> None:
+        self.simulation.after(at_least + self.rng.expovariate(1 / self.simulation.profile.think_time), self._begin)
 
     def _begin(self) -> None:
         if self.simulation.is_ending:
             self.simulation.client_finished()
             return
         rng, simulation = self.rng, self.simulation
-        self.number += 1
+        self.number, self.accepts_lease = self.number + 1, False
         if rng.random() < 0.2:
             self._choose_node()
         self.give_up_at = simulation.now + rng.uniform(*GIVE_UP_AFTER)
@@ -110,7 +114,8 @@ class SimulatedClient:
         largest = self.simulation.profile.largest_padding
         body = command_body(key, action, argument, self.rng.randrange(largest + 1))
         # The client makes one proposal at a time, so that all lower sequence numbers have their answers.
-        self.payload = client_payload(COMMAND, self.session, self.sequence, self.sequence, body)
+        kind = TRANSACTION if self.simulation.profile.has_leases and self.rng.random() < 0.9 else COMMAND
+        self.payload = client_payload(kind, self.session, self.sequence, self.sequence, body)
         self.operation = self.simulation.history.invoke(
             self.label, action, argument, key=key, at=self.simulation.moment()
         )
@@ -148,10 +153,12 @@ class SimulatedClient:
         operation = self.operation
         if operation is None:
             self.session_is_open = True
+        elif self.accepts_lease and self.simulation.profile.has_wrong_clocks:
+            self.simulation.history.forget(operation)
         else:
             self.simulation.history.complete(operation, answer, at=self.simulation.moment())
             self._remember(operation, answer)
-        self._think()
+        self._think(QUERY_TIME if self.accepts_lease else 0.0)
 
     def _remember(self, operation: Operation, answer: Any) -> None:
         key = operation.key
@@ -172,7 +179,22 @@ class SimulatedClient:
 
     def begin_read(self, key: str) -> None:
         self.operation = self.simulation.history.invoke(self.label, "get", key=key, at=self.simulation.moment())
+        self.accepts_lease = self.simulation.profile.has_leases and self.rng.random() < 0.7
         self._attempt_read()
+
+    def _read_by_lease(self, node: SimulatedNode, key: str) -> bool:
+        """Read without asking the node, if a page allows it. That may be the page of a process that has ended."""
+        pages = node.leases.pages
+        page = self.rng.choice(pages) if self.rng.random() < 0.5 else pages[-1]
+        lease = page.read()
+        if lease is None or lease.marks & mark_of(key):
+            return False
+        simulation, machine = self.simulation, node.machine
+        simulation.count("reads by lease")
+        simulation.counters["reads by lease while other keys are marked"] += bool(lease.marks)
+        simulation.counters["reads by lease of a node that is not running"] += node.is_blocked or not node.is_up
+        self._finish(machine.read(key))  # type: ignore[attr-defined]
+        return True
 
     def _attempt_read(self) -> None:
         number, rng, simulation = self.number, self.rng, self.simulation
@@ -184,10 +206,17 @@ class SimulatedClient:
             self._think()
             return
         node = self.node
+        accepts_lease = self.accepts_lease and not node.leases.is_idle
+        if accepts_lease and node.leases.pages and self._read_by_lease(node, operation.key):
+            return
         wait_timeout = rng.uniform(0.2, 1.0)
         if node.is_up:
-            committed = len(simulation.safety.committed)
-            node.read(wait_timeout, lambda index, reason: self._read_answered(number, node, index, committed))
+            committed = 0 if accepts_lease and simulation.profile.has_wrong_clocks else len(simulation.safety.committed)
+            node.read(
+                wait_timeout,
+                lambda index, reason: self._read_answered(number, node, index, committed),
+                accepts_lease=accepts_lease,
+            )
         simulation.after(wait_timeout * 1.2, lambda: self._read_still_waiting(number))
 
     def _read_still_waiting(self, number: int) -> None:

@@ -88,7 +88,7 @@ def suspend(simulation: Simulation, rng: random.Random) -> str:
 
 
 def _set_back(simulation: Simulation, node: SimulatedNode, seconds: float) -> None:
-    if not simulation.options.leases:  # these want a monotonic clock that continues meanwhile
+    if simulation.profile.has_wrong_clocks:  # leases need a monotonic clock that continues meanwhile
         node.clock.change(simulation.now, jump=-seconds * node.clock.rate)
     before = node.wall_clock.error
     node.wall_clock.set_wrong(before - seconds)

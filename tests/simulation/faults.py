@@ -300,6 +300,7 @@ def lose_database(simulation: Simulation, rng: random.Random) -> str:
     if node.database_lost_at or not applied or not may_lose_disk(simulation, node):
         return ""
     node.fail(power=rng.random() < 0.5)
+    node.leases.applications_ended()
     machine: Any = node.machine
     if rng.random() < 0.5:
         machine.lose()

@@ -2,9 +2,21 @@
 
 from __future__ import annotations
 
-from raftlog.consensus import request_vote, timeout_now, timing
+from math import inf
+from typing import Any
+
+import msgspec
+
+from raftlog.consensus import read_leases, request_vote, timeout_now, timing
+from raftlog.consensus.messages import LeaseGrant
+from raftlog.consensus.progress import Progress
 from raftlog.consensus.server_state import ServerState
-from tests.simulation.mutation import Patch, mutation
+from raftlog.runtime import lease_publisher
+from raftlog.runtime.lease_publisher import LeasePublisher
+from tests.simulation.mutation import Patch, mutation, patched
+from tests.simulation.workload import configure_django
+
+# The leader's lease (consensus/leases.py)
 
 
 @mutation("lease-survives-timeout-now", "a leader goes on reading by its lease after it sent TimeoutNow", leases=True)
@@ -27,3 +39,129 @@ def _votes_in_spite_of_leases() -> list[Patch]:
 )
 def _candidate_forgets_its_promise() -> list[Patch]:
     return [(request_vote, "holds_votes", lambda state, now: False)]
+
+
+# The safety conditions of consensus/read_leases.py, by their numbers
+
+
+@mutation("commit-passes-holders", "condition 1: an entry commits as soon as a majority has it", leases=True)
+def _commit_passes_holders() -> list[Patch]:
+    def commit_limit(state: ServerState, majority_index: int, now: float) -> int:
+        read_leases.expire_leases(state, now)
+        return majority_index
+
+    return [(read_leases, "commit_limit", commit_limit)]
+
+
+@mutation("restarted-holder-acknowledges", "condition 1: a new process acknowledges for the earlier one", leases=True)
+def _restarted_holder_acknowledges() -> list[Patch]:
+    def receive_request(state: ServerState, progress: Progress, message: Any, now: float) -> bool:
+        for (peer, _), lease in state.as_leader.granted_leases.items():
+            if peer == message.sender and message.success:
+                lease.match_index = max(lease.match_index, message.match_index)
+        original(state, progress, message, now)
+        return True
+
+    original = read_leases.receive_request
+    return [(read_leases, "receive_request", receive_request)]
+
+
+@mutation("grant-survives-reboot", "condition 1: a process accepts a grant for an earlier one", leases=True)
+def _grant_survives_reboot() -> list[Patch]:
+    def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
+        original(state, grant and msgspec.structs.replace(grant, run_id=state.run_id))
+
+    original = read_leases.receive_grant
+    return [(read_leases, "receive_grant", receive_grant)]
+
+
+@mutation("grant-before-entries", "condition 2: a follower that lacks committed entries gets a lease", leases=True)
+def _grant_before_entries() -> list[Patch]:
+    def grant(state: ServerState, peer: str, progress: Progress, last_index: int, now: float) -> LeaseGrant | None:
+        return original(state, peer, progress, state.commit_index, now)
+
+    original = read_leases.grant
+    return [(read_leases, "grant", grant)]
+
+
+@mutation("lease-counts-from-grant", "condition 3: a holder counts its lease from the grant's arrival", leases=True)
+def _lease_counts_from_grant() -> list[Patch]:
+    def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
+        original(state, grant and msgspec.structs.replace(grant, requested_at=state.latest_now))
+
+    original = read_leases.receive_grant
+    return [(read_leases, "receive_grant", receive_grant)]
+
+
+@mutation("grant-outlasts-leader", "condition 4: a follower's lease may end after its leader's", leases=True)
+def _grant_outlasts_leader() -> list[Patch]:
+    def grant(state: ServerState, *arguments: Any) -> LeaseGrant | None:
+        end = inf if read_leases.lease_end(state) > -inf else -inf
+        with patched(read_leases, "lease_end", lambda state: end):
+            return original(state, *arguments)
+
+    original = read_leases.grant
+    return [(read_leases, "grant", grant)]
+
+
+@mutation("transfer-passes-holders", "condition 5: TimeoutNow is sent while followers have leases", leases=True)
+def _transfer_passes_holders() -> list[Patch]:
+    return [(timeout_now, "last_expiry", lambda state: -inf)]
+
+
+@mutation("revocation-unconfirmed", "condition 6: a lease ends when the leader stops granting it", leases=True)
+def _revocation_unconfirmed() -> list[Patch]:
+    def grant(state: ServerState, peer: str, progress: Progress, *arguments: Any) -> LeaseGrant | None:
+        granted = original(state, peer, progress, *arguments)
+        if granted is None and progress.lease_request is not None:
+            state.as_leader.granted_leases.pop((peer, progress.lease_request.run_id), None)
+        return granted
+
+    original = read_leases.grant
+    return [(read_leases, "grant", grant)]
+
+
+@mutation("grant-survives-release", "condition 6: a holder accepts a grant from before its release", leases=True)
+def _grant_survives_release() -> list[Patch]:
+    def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
+        original(state, grant and msgspec.structs.replace(grant, number=state.next_lease_request))
+
+    original = read_leases.receive_grant
+    return [(read_leases, "receive_grant", receive_grant)]
+
+
+@mutation("stuck-holder-keeps-lease", "a holder that stores nothing has its lease renewed", leases=True)
+def _stuck_holder_keeps_lease() -> list[Patch]:
+    return [(read_leases, "_is_stuck", lambda state, lease, now: False)]
+
+
+# Marks
+
+
+@mutation("acknowledged-before-marked", "a holder marks an entry only when it learns of its commit", leases=True)
+def _acknowledged_before_marked() -> list[Patch]:
+    return [(lease_publisher, "last_possible_commit", lambda state: state.commit_index)]
+
+
+@mutation("marks-cleared-at-commit", "marks are cleared before the database shows their entry", leases=True)
+def _marks_cleared_at_commit() -> list[Patch]:
+    def update_marks(self: LeasePublisher) -> None:
+        with patched(self._raft, "last_applied", self._raft.commit_index):
+            original(self)
+
+    original = LeasePublisher._update_marks
+    return [(LeasePublisher, "_update_marks", update_marks)]
+
+
+@mutation("marks-miss-a-table", "a transaction's first table is not marked", workload="sql", leases=True)
+def _marks_miss_a_table() -> list[Patch]:
+    configure_django()
+    from raftlog.state_machine.transactions import changed_tables
+
+    class Decoder:
+        def decode(self, body: memoryview) -> Any:
+            head = original.decode(body)
+            return msgspec.structs.replace(head, tables=head.tables[1:])
+
+    original = changed_tables._decoder
+    return [(changed_tables, "_decoder", Decoder())]

@@ -25,6 +25,7 @@ from raftlog.consensus.entries import (
     client_header,
 )
 from raftlog.runtime.ports import APPLIED, REFUSED, Outcome
+from raftlog.runtime.table_marks import ANY_ROWS, mark_of
 from tests.checkers.models import map_step
 
 CHECKPOINT_EVERY: Final = 16  # transactions
@@ -36,6 +37,11 @@ _decode = msgspec.msgpack.Decoder().decode
 def command_body(key: str, action: str, argument: Any, padding: int = 0) -> bytes:
     """The body of a COMMAND entry. `padding` has no meaning, and makes the entry larger."""
     return _encode((key, action, argument, b"\x55" * padding))
+
+
+def marks_of_transaction(payload: bytes) -> int:
+    """Each key counts as a table. A TRANSACTION entry has the same body as a COMMAND entry, which marks all of them."""
+    return ANY_ROWS | mark_of(_decode(payload[HEADER_BYTES:])[0])
 
 
 def decode_answer(result: bytes) -> Any:

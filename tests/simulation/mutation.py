@@ -21,7 +21,7 @@ class Mutation:
     bug: str
     patches: Callable[[], list[Patch]]
     workload: str = "kv"  # of the simulation that finds it
-    leases: bool = False  # likewise: in a run with leases
+    leases: bool = False  # likewise: whether that run has leases
 
 
 MUTATIONS: Final[dict[str, Mutation]] = {}

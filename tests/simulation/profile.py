@@ -11,6 +11,7 @@ from raftlog.consensus.settings import RaftSettings
 from tests.simulation.network import NetworkProfile
 
 INFINITY: Final = float("inf")
+RIGHT_CLOCK_SKEW: Final = CLOCK_DRIFT / 2.2  # rates within this of 1 differ by just under CLOCK_DRIFT
 
 
 @dataclass(slots=True)
@@ -44,12 +45,21 @@ class Profile:
     compact_after: int = 1 << 60
     kept_tail: int = 0
     chunk_bytes: int = 1000
+    # Whether the clocks break the assumption of leases, so that reads by lease may be stale.
+    has_wrong_clocks: bool = True
+    # The nodes whose settings differ from `settings`.
+    other_settings: dict[str, RaftSettings] = field(default_factory=dict)
+
+    @property
+    def has_leases(self) -> bool:
+        return self.settings.read_lease
 
     def describe(self) -> str:
         return (
             f"network {self.network}, segments of {self.segment_bytes} bytes, {self.clients} clients, "
             f"faults {', '.join(self.faults) or 'none'} every {self.events_per_fault:.0f} events, "
-            f"besides {' and '.join(self.features) or 'nothing'} every {self.events_per_action:.0f} events"
+            f"besides {' and '.join(self.features) or 'nothing'} every {self.events_per_action:.0f} events, "
+            f"other settings on {', '.join(self.other_settings) or 'no node'}"
         )
 
 
@@ -82,20 +92,38 @@ def draw_application_faults(rng: random.Random, profile: Profile) -> None:
         profile.network.max_delay = min(profile.network.max_delay, 0.02)
 
 
-def keep_to_leases(rng: random.Random, profile: Profile) -> None:
-    """Switch leases on. The clocks keep to their condition: no jumps, and rates that differ by less than CLOCK_DRIFT.
+def draw_leases(rng: random.Random, profile: Profile) -> None:
+    """Switch leases on, with their faults (lease_faults.py).
 
-    Leaders are often cut off, or told to hand over (lease_faults.py).
+    The clocks keep to their condition: no jumps, and rates that differ by less than CLOCK_DRIFT.
     """
-    profile.settings = replace(profile.settings, read_lease=True)
-    profile.clock_skew = rng.choice((0.0, CLOCK_DRIFT / 2.2))
+    # A run is too short for a slow holder to get its lease back after the default period.
+    period = rng.choice((0.5, 0.5, profile.settings.stabilization_period))
+    profile.settings = replace(profile.settings, read_lease=True, stabilization_period=period)
+    profile.has_wrong_clocks, profile.clock_skew = False, rng.choice((0.0, RIGHT_CLOCK_SKEW))
     profile.faults = [name for name in profile.faults if name not in ("clock-rate", "clock-jump")]
     profile.features += ("leases",)
-    profile.events_per_action = rng.choice((30.0, 80.0, 150.0))
-    profile.readers = max(profile.readers, rng.choice((2, 4)))
-    if rng.random() < 0.7:  # without other faults, clients commit and read more
+    profile.readers = max(profile.readers, 2)
+    if rng.random() < 0.5:  # a lease needs a leader that lasts, and holders that answer in time
         profile.faults, profile.network.drop, profile.network.slow = [], 0.0, 0.0
         profile.network.max_delay = min(profile.network.max_delay, 0.02)
+        profile.events_per_action = max(profile.events_per_action, 100.0)
+        profile.features = tuple(name for name in profile.features if name not in ("repair", "clocks", "old-disks"))
+
+
+def draw_unequal_hosts(rng: random.Random, profile: Profile, node_ids: list[str]) -> None:
+    """In some runs with leases, clocks are far off. In some, a few nodes have no leases, or other timeouts."""
+    if rng.random() < 0.2:
+        profile.has_wrong_clocks, profile.clock_skew = True, rng.choice((0.05, 0.3))
+        profile.faults = sorted({*profile.faults, "clock-rate", "clock-jump"})
+        profile.features += ("wrong-clocks",)
+    if rng.random() < 0.3:
+        others = (
+            replace(profile.settings, read_lease=False),
+            replace(profile.settings, election_timeout=0.3, heartbeat_interval=0.05),
+            replace(profile.settings, election_timeout=1.0, heartbeat_interval=0.2),
+        )
+        profile.other_settings = {node_id: rng.choice(others) for node_id in sorted(rng.sample(node_ids, 2))}
 
 
 def draw_profile(rng: random.Random, fault_names: list[str]) -> Profile:

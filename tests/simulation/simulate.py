@@ -68,7 +68,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--events", type=int, default=2000, help="events with faults, before everything is healed")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--without", type=numbers, default=[], help="leave out the planned faults of these numbers")
-    parser.add_argument("--leases", action="store_true", help="reads go by leases, clocks as these assume")
+    parser.add_argument("--leases", action=argparse.BooleanOptionalAction, help="by default, most seeds have them")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trace", metavar="FILE", help="write every event of a single seed")
     parser.add_argument("--html", metavar="FILE", help="write the timeline of a history that is not linearizable")
@@ -77,7 +77,8 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--list-mutations", action="store_true", help="names of the known bugs, one a line")
     parser.add_argument("--mutation", choices=tuple(MUTATIONS), metavar="NAME", help="switch one known bug on")
     options = parser.parse_args(arguments)
-    options.leases |= bool(options.mutation and MUTATIONS[options.mutation].leases)
+    if options.mutation and options.leases is None:
+        options.leases = MUTATIONS[options.mutation].leases
     if not options.workload:
         options.workload = MUTATIONS[options.mutation].workload if options.mutation else "kv"
     return options

@@ -56,8 +56,8 @@ class NodeCalls:
         """A caller on this host; `timeout` in seconds of this node's clock."""
         self._when_free(lambda: self.state.propose([([payload], self.local_now() + timeout, done)]))
 
-    def read(self, timeout: float, done: ReadDone) -> None:
-        self._when_free(lambda: self.state.read(self.local_now() + timeout, done))
+    def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
+        self._when_free(lambda: self.state.read(self.local_now() + timeout, done, accepts_lease=accepts_lease))
 
     def serve(self, request: Callable[[ConsensusState], None]) -> None:
         """Any other request of a process on this host."""

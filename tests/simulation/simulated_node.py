@@ -39,6 +39,7 @@ from raftlog.storage.raft_log import load_raft_log
 from tests.simulation import repairing
 from tests.simulation.clock_faults import WallClock, check_log_time
 from tests.simulation.disk import Crashed, Killed, SimulatedDisk
+from tests.simulation.lease_pages import LeasePages
 from tests.simulation.node_clock import NodeClock
 from tests.simulation.old_disks import Past
 from tests.simulation.pulling import SnapshotChunk, SnapshotRequest, Snapshots
@@ -72,6 +73,7 @@ class SimulatedNode(NodeCalls):
         self.machine: Machine = simulation.workload.machine(self)
         self.clock = NodeClock(rng.uniform(1, 1000), 1.0)
         self.wall_clock, self.past = WallClock(), Past()
+        self.leases = LeasePages(self, simulation.rng(f"applications of {node_id}"))
         self.is_up = False
         self.snapshots = Snapshots(self)
         # The last applied entry when the database was lost or set back. 0 if the node has all of it again.
@@ -149,7 +151,7 @@ class SimulatedNode(NodeCalls):
         self.raft = self.raft_class(
             node_id=self.node_id,
             incarnation=self.incarnation,
-            settings=profile.settings,
+            settings=profile.other_settings.get(self.node_id, profile.settings),
             log=log,
             hard_state=hard_state,
             rng=random.Random(self.rng.getrandbits(64)),
@@ -168,6 +170,8 @@ class SimulatedNode(NodeCalls):
             wall_clock=lambda: self.wall_clock.microseconds(simulation.now),
         )
         self.state.check_log_time = partial(check_log_time, simulation, self.raft)
+        self.state.lease.marks_of_transaction = simulation.workload.marks_of_transaction
+        self.leases.add(self.state.lease.page)
         self.senders = self.state.peers = {peer: SimulatedSender(self.raft, peer) for peer in self.peers}
         self.machine.on_entry = self._on_entry
         if simulation.has_snapshots:
@@ -196,7 +200,11 @@ class SimulatedNode(NodeCalls):
         if power:
             self.disk.crash()
             self.machine.lose_power(self.rng)
+            self.leases.applications_ended()
+            if self.simulation.profile.has_leases:  # the monotonic clock counts from the boot
+                self.clock.change(self.simulation.now, jump=self.rng.uniform(1, 10) - self.local_now())
         else:
+            self.leases.node_ended()
             self.disk.kill()
             self.machine.kill()
         self.simulation.node_ended(self, power)
@@ -225,6 +233,7 @@ class SimulatedNode(NodeCalls):
         self.machine = self.simulation.workload.machine(self)
         self.is_wiped, self.is_damaged, self.database_lost_at, self.past = True, False, 0, Past()
         self.incarnation = ""
+        self.leases.applications_ended()
         self.simulation.safety.forget(self.node_id)
 
     def act(self, action: Callable[[], None]) -> None:
@@ -306,6 +315,8 @@ class SimulatedNode(NodeCalls):
             return
         if not self.knows(message.sender):
             return
+        if isinstance(message, AppendEntries) and message.lease is not None:
+            self.leases.last_grant = message
         if self.simulation.now >= self.paused_until:
             self.state.arrived(message, self.local_now())
         self._when_free(lambda: self._receive(message))
@@ -339,6 +350,9 @@ class SimulatedNode(NodeCalls):
         state = self.state
         repairing.finish(self)
         self.simulation.safety.check_node(self.raft)
+        self.simulation.lease_checks.after_step(self)
+        if self.simulation.profile.has_leases:
+            self.leases.keep_reading()
         if self.simulation.has_snapshots:
             self.snapshots.look()
         if state.log_sync_work.notified and not state.log_writer_busy:  # type: ignore[attr-defined]

@@ -7,9 +7,9 @@ event by event.
     report = simulate(Options(seed=7))
     assert report.violation is None, report.violation
 
-A run has two parts. While faults happen, the invariants of `safety.py` are checked after every step. Then everything is
-healed. Within a time limit, there must be a leader, all nodes must catch up, and all clients must get answers. At the
-end the history must be linearizable.
+A run has two parts. While faults happen, the invariants of `safety.py` and `lease_checks.py` are checked after every
+step. Then everything is healed. Within a time limit, there must be a leader, all nodes must catch up, and all clients
+must get answers. At the end the history must be linearizable.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from raftlog.consensus.state import Role
 from tests.simulation import clones, lease_faults, members, repairing  # noqa: F401  they fill the registry
 from tests.simulation.disk import UNLIMITED
 from tests.simulation.faults import OPERATIONS, PlannedFault, names_of, plan_faults
+from tests.simulation.lease_checks import LeaseChecks
 from tests.simulation.network import SimulatedNetwork
 from tests.simulation.old_disks import is_kept_from
 from tests.simulation.profile import (
@@ -35,8 +36,9 @@ from tests.simulation.profile import (
     Profile,
     draw_application_faults,
     draw_features,
+    draw_leases,
     draw_profile,
-    keep_to_leases,
+    draw_unequal_hosts,
 )
 from tests.simulation.safety import Safety, Violation
 from tests.simulation.simulated_node import SimulatedNode
@@ -44,6 +46,7 @@ from tests.simulation.sql import faults as application_faults  # noqa: F401  it 
 from tests.simulation.workload import make_workload
 
 LIVENESS_BOUND: Final = 20.0  # virtual seconds after everything was healed
+LEASE_SHARE: Final = 0.8  # of all seeds
 TRACE_TAIL: Final = 40
 MAX_STEPS_AT_ONCE: Final = 20_000
 
@@ -57,7 +60,7 @@ class Options:
     events: int = 2000
     without: frozenset[int] = frozenset()
     workload: str = "kv"  # or "sql"
-    leases: bool = False  # reads go by leases, and clocks keep to what those assume
+    leases: bool | None = None  # None: the seed decides
 
     def command(self, mutation: str = "") -> str:
         """The command that replays the run."""
@@ -65,8 +68,8 @@ class Options:
         parts.append(f"--events {self.events}")
         if self.workload != "kv":
             parts.append(f"--workload {self.workload}")
-        if self.leases:
-            parts.append("--leases")
+        if self.leases is not None:
+            parts.append("--leases" if self.leases else "--no-leases")
         if self.without:
             parts.append(f"--without {','.join(map(str, sorted(self.without)))}")
         if mutation:
@@ -111,16 +114,19 @@ class Simulation:
             draw_features(self.rng("features"), self.profile)
         else:
             draw_application_faults(self.rng("features"), self.profile)
-        if options.leases:
-            keep_to_leases(self.rng("leases"), self.profile)
+        self.node_ids = [f"n{number}" for number in range(1, options.nodes + 1)]
+        if self.rng("has leases").random() < LEASE_SHARE if options.leases is None else options.leases:
+            draw_leases(self.rng("leases"), self.profile)
+            if options.workload == "kv":
+                draw_unequal_hosts(self.rng("unequal hosts"), self.profile, self.node_ids)
         self.has_snapshots = "snapshots" in self.profile.features
         self.has_write_locks = options.workload == "sql"  # otherwise, reports of no claims would only use up events
         self.has_repair = "repair" in self.profile.features
-        self.node_ids = [f"n{number}" for number in range(1, options.nodes + 1)]
         self.first_members = Configuration(
             "", {node_id: Server(f"sim://{node_id}") for node_id in self.node_ids}, tuple(self.node_ids)
         )
         self.safety = Safety()
+        self.lease_checks = LeaseChecks(self)
         # The most seconds by which a majority's clocks have been ahead (clock_faults.py).
         self.log_time_error = 0.0
         # The earliest and the latest log time of proposals; empty before the first. Changes: check_log_time().

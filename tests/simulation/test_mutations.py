@@ -38,7 +38,7 @@ def test_the_simulation_finds(name):
 
 
 def test_a_mutation_is_switched_off_again():
-    options = Options(recorded()["no-dedup"]["seed"])
+    options = Options(recorded()["no-dedup"]["seed"], leases=False)
     before = simulate(options)
     with mutated("no-dedup"):
         assert simulate(options).violation

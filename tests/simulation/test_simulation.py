@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.seeds import FIRST_SEED
-from tests.simulation.faults import OPERATIONS, PlannedFault
+from tests.simulation.faults import OPERATIONS, PlannedFault, names_of
 from tests.simulation.mutations import MUTATIONS, mutated
 from tests.simulation.shrink import shrink
 from tests.simulation.simulate import main, numbers
@@ -36,11 +36,18 @@ def test_seeds_find_no_violation(nodes, seeds):
 
 
 @pytest.mark.seeds
-def test_with_leases_too():
-    code, text = run("--leases", "--seeds", f"{FIRST_SEED}-{FIRST_SEED + 29}", "--nodes", "3")
-    print(text)
-    assert code == 0, text
-    assert "fault: hand-over-cut-off" in text
+def test_hosts_read_by_their_leases_while_they_are_attacked():
+    """A cluster in which nobody gets a lease would pass the checks of leases too. So this test counts the work."""
+    missing = {"reads by lease while other keys are marked", "reads by lease of a node that is not running"}
+    missing |= {"commits that wait for a holder", "LeaseWithheld", "TransferAbandoned"}
+    missing |= {f"fault: {name}" for name in names_of("leases", "wrong-clocks")}
+    for seed in range(40):
+        report = simulate(Options(seed, leases=True))
+        assert not report.violation, report.options.command()
+        missing -= set(+report.counters)
+        if not missing:
+            break
+    assert not missing
 
 
 def test_the_same_seed_gives_the_same_run_event_by_event():

@@ -12,7 +12,7 @@ from tests.checkers.history import History
 from tests.checkers.linearizability import check
 from tests.checkers.models import KeyValueMap
 from tests.simulation.clients import SimulatedClient
-from tests.simulation.kv_machine import KeyValueMachine
+from tests.simulation.kv_machine import KeyValueMachine, marks_of_transaction
 from tests.simulation.safety import Violation
 
 if TYPE_CHECKING:
@@ -70,6 +70,10 @@ class Workload(Protocol):
 
     def clients(self) -> list[Client]: ...
 
+    def marks_of_transaction(self, payload: bytes) -> int:
+        """See LeasePublisher.marks_of_transaction."""
+        ...
+
     def operations(self) -> tuple[int, int]:
         """The number of operations so far, and the number of unknown outcomes."""
         ...
@@ -83,6 +87,8 @@ class Workload(Protocol):
 
 class KeyValueWorkload:
     """Clients write and read a few keys; their history has to be linearizable."""
+
+    marks_of_transaction = staticmethod(marks_of_transaction)
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation

@@ -34,6 +34,10 @@ class Call:
     inserts_into: str = ""
     began_at: float = 0.0  # see Simulation.moment()
 
+    @property
+    def is_query(self) -> bool:
+        return self.sql.startswith("SELECT")
+
 
 @dataclass(slots=True)
 class Attempt:

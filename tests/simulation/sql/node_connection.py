@@ -13,6 +13,7 @@ from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
 from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.runtime.lease_page import Lease, LeasePage
 from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
 from raftlog.state_machine.metadata.sessions import SESSION_TTL
 from tests.simulation.safety import Violation
@@ -50,6 +51,8 @@ class NodeConnection:
         self._claimed_rows = b""  # likewise, for row locks
         # How the node has refused to renew that lock, once the process knows. Otherwise "".
         self.loss = ""
+        # The page of the node's process that answered last. A real client drops it once it notices that process's end.
+        self._page: LeasePage | None = None
 
     # Proposer
 
@@ -85,12 +88,12 @@ class NodeConnection:
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         return False
 
-    def read_lease(self) -> None:
-        return None
+    def read_lease(self) -> Lease | None:
+        return self._page.read() if self._page is not None else None
 
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         def send(state: ConsensusState, left: float, reply: ReadDone) -> None:
-            state.read(self._node.local_now() + left, reply)
+            state.read(self._node.local_now() + left, reply, accepts_lease=accepts_lease)
 
         self._submit(_Call(send, self._node.local_now() + timeout, done, partial(done, 0, "the node is down")))
 
@@ -176,6 +179,7 @@ class NodeConnection:
             self._process.call(call.fail)
 
     def _answered(self, call: _Call, *answer: Any) -> None:
+        self._page = self._node.state.lease.page
         if self._take(call):
             self._process.call(partial(call.done, *answer))
 

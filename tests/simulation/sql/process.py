@@ -44,6 +44,7 @@ class Process:
         self.stopped_until = 0.0  # virtual time
         self.connection = NodeConnection(self)
         self.rounds = read_rounds.ReadRounds(self.connection)
+        self.leased_rounds = read_rounds.LeasedRounds(self.rounds)
         self.write_locks: ClusterWriteLocks = _WriteLocks(self)
         self._session: session.ClientSession | None = None
         self._noted: dict[Hashable, float] = {}
@@ -166,6 +167,7 @@ def in_virtual_time() -> Iterator[None]:
         (clock, "sleep", lambda seconds: current().sleep(seconds)),
         (PendingAnswer, "wait", wait),
         (read_rounds, "_rounds_of", lambda connection: current().rounds),
+        (read_rounds, "_leased_rounds_of", lambda rounds: current().leased_rounds),
         (session, "uuid", SimpleNamespace(uuid4=lambda: uuid.UUID(bytes=current().rng.randbytes(16)))),
         (session, "this_program", lambda: PROGRAM),
         (session, "_own_sessions", set()),

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 # Errors that a statement may raise because the schema has changed.
 SCHEMA_ERRORS: Final = ("no such", "duplicate column", "already exists", "already another", "has no column")
 
-# Virtual seconds: the one second that is promised, on the slowest clock that a fault makes.
-MAX_AGE: Final = 1.0 / 0.7
 LONG_PAUSES: Final = (
     0.4,
     1.0,
@@ -89,9 +87,9 @@ class Program:
         self.attempt.alone = True
 
         def run() -> None:
-            for seconds in self.rng.choices(((0.0,), (0.0, 0.3, 1.0, 1.0)), (4, 1))[0]:
+            for seconds in self.rng.choices(((0.0,), (0.0, 0.3, 1.0, 1.0), (0.01,) * 8), (2, 1, 2))[0]:
                 self.client.process.sleep(seconds)
-                self._must_see = self.client.workload.newest_change(before=MAX_AGE)
+                self._must_see = self.client.workload.newest_change()
                 step(self)
 
         return self._end(run)
@@ -233,15 +231,20 @@ class Program:
             raise
         finally:
             if call.result is not None:
-                self._check_answer(loss)
+                self._check_answer(call, loss)
 
-    def _check_answer(self, loss: str) -> None:
+    def _check_answer(self, call: Call, loss: str) -> None:
         if loss:
             raise Violation("a lost lock is reported", f"a statement ran after {loss}:\n{self.attempt.text()}")
-        if (seen := self._seen()) < self._must_see:
+        seen, simulation = self._seen(), self.client.simulation
+        if seen < self._must_see and simulation.profile.has_leases and self.attempt.alone and call.is_query:
+            # The missing entries may have changed only other tables. serial.py compares the answer.
+            simulation.count("queries by lease on a host that is behind")
+            self.client.workload.queries_behind.setdefault(self._must_see, []).append((call, self.attempt))
+        elif seen < self._must_see:
             text = f"a statement saw entry {seen}, although {self._must_see} was applied before:\n{self.attempt.text()}"
             raise Violation("no stale read", text)
-        self.client.simulation.counters["reads past entries without rows"] += seen < self.client.known_commit()
+        simulation.counters["reads past entries without rows"] += seen < self.client.known_commit()
 
     def insert(self, table: str, rest: str, *parameters: Any) -> None:
         """Insert a row with an auto-increment key, as the ORM does. `rest` has a first parameter for that key."""

@@ -89,6 +89,8 @@ class _Check:
                 self.take(entry, self.workload.outcomes[entry.index])
             for attempt in self.based_on.get(entry.index, ()):
                 self.look_back(attempt)
+            for call, attempt in self.workload.queries_behind.get(entry.index, ()):
+                self.check_fresh(entry.index, call, attempt)
         for attempt in self.workload.attempts:
             if not attempt.key:
                 self.check_ending(attempt)
@@ -131,6 +133,12 @@ class _Check:
             return
         before = _replicated(contents(self.connection)) if attempt.ending is Ending.READ else {}
         self.rerun(attempt, f"entry {attempt.base}, on which it was based", keep=False, before=before)
+
+    def check_fresh(self, index: int, call: Call, attempt: Attempt) -> None:
+        """9. A query on a host that lacked entries up to `index` must have the answer that it would have with them."""
+        if (answer := self.answer(call)) != call.result:
+            text = f"entry {index} was applied before, and with it {call.sql} gives {answer}:\n{attempt.text()}"
+            raise Violation("no stale read", text)
 
     def rerun(self, attempt: Attempt, where: str, *, keep: bool, before: dict[str, Any] | None = None) -> None:
         execute = self.connection.execute

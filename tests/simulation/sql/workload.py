@@ -12,8 +12,8 @@ These promises are checked, besides those of safety.py:
    has an effect, and all callers get its result.
 7. Auto-increment keys are in order, and none is used twice (key_order.py).
 8. No application sees an error that the documentation does not name.
-9. No read is stale. The statements of a transaction, a new connection or a new unit of work see every change that any
-   host had applied when that began, which includes every acknowledged one. Any other read is at most a second behind.
+9. No read is stale. Every query and every transaction sees each change that any host had applied when it began, which
+   includes every acknowledged one.
 10. The write lock has one holder (holders.py).
 
 1, 2 and 8 to 10 are checked during the run, and the others at its end (serial.py).
@@ -21,14 +21,12 @@ These promises are checked, besides those of safety.py:
 
 from __future__ import annotations
 
-import bisect
 import contextlib
 import os
 import random
 import shutil
 import tempfile
 from dataclasses import dataclass
-from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -36,10 +34,11 @@ from raftlog.backends.sqlite3.locks import pause
 from raftlog.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry
+from raftlog.state_machine.transactions.changed_tables import marks_of_transaction
 from tests.checkers.history import History
 from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation
-from tests.simulation.sql.attempt import Attempt, Ending
+from tests.simulation.sql.attempt import Attempt, Call, Ending
 from tests.simulation.sql.client import SqlClient
 from tests.simulation.sql.holders import Holders
 from tests.simulation.sql.host import Host
@@ -93,6 +92,8 @@ def draw_sql_profile(rng: random.Random) -> SqlProfile:
 class SqlWorkload:
     """Implements testing.workload.Workload."""
 
+    marks_of_transaction = staticmethod(marks_of_transaction)
+
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
         self.history = History()
@@ -112,8 +113,9 @@ class SqlWorkload:
         self._machines: dict[str, SqlMachine] = {}
         where = MEMORY if os.path.isdir(MEMORY) else None
         self._directory = Path(tempfile.mkdtemp(prefix="raftlog-simulation-", dir=where))
-        # The virtual time at which each change was first applied, and its entry.
-        self._changes: list[tuple[float, int]] = [(-inf, 0)]
+        self._newest_change = 0
+        # An entry -> the queries that had to see it, and ran by a lease on a host that lacked it
+        self.queries_behind: dict[int, list[tuple[Call, Attempt]]] = {}
         self.holders = Holders(self)
         self._patches = contextlib.ExitStack()
         for patch in (in_virtual_time(), patched(pause, "watchdog", Watchdog()), self.holders.watching()):
@@ -159,12 +161,12 @@ class SqlWorkload:
                 if known != outcome or outcome.key != payload[KEY]:
                     text = f"entry {index}: {in_words(known)}; on another node: {in_words(outcome)}"
                     raise Violation("apply results agree", text)
-                if outcome.status == APPLIED and payload[0] != OPEN_SESSION and index > self._changes[-1][1]:
-                    self._changes.append((self.simulation.now, index))
+                if outcome.status == APPLIED and payload[0] != OPEN_SESSION:
+                    self._newest_change = max(self._newest_change, index)
 
-    def newest_change(self, before: float = 0.0) -> int:
-        """The newest transaction or command that any host had applied `before` virtual seconds ago."""
-        return self._changes[bisect.bisect(self._changes, (self.simulation.now - before, inf)) - 1][1]
+    def newest_change(self) -> int:
+        """The newest transaction or command that any host has applied."""
+        return self._newest_change
 
     def compare(self, index: int, what: str, who: str, state: dict[str, Any]) -> None:
         """Raises Violation if another database was different at the same index."""
