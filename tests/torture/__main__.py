@@ -16,7 +16,7 @@ from rich.text import Text
 
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from tests.torture.options import Options
+from tests.torture.options import READS, Options
 from tests.torture.run import WORKLOADS, torture, workload_of
 from tests.torture.schedule import BY_NAME
 
@@ -31,9 +31,9 @@ found none of its promises broken.
 workloads:
 {workloads}
 
---engine postgresql: the workload orm at READ COMMITTED, with select_for_update() and advisory locks, and with a
-PostgreSQL server for each node, which is killed and paused too. No advisory lock may have two holders whose connections
-both work. It uses proxies as network, which do not cut the connections to the servers. Every few minutes, the primary's
+--engine postgresql gives each node a PostgreSQL server, which is killed and paused too. It uses proxies as network,
+which do not cut the connections to the servers. The workload orm then runs at READ COMMITTED, with select_for_update()
+and advisory locks. No advisory lock may have two holders whose connections both work. Every few minutes, the primary's
 server keeps running but cannot commit. The other hosts must then write on a new primary within 15 s or, if all servers
 share the fault, leadership may move at most twice a minute. Filling a server's disk needs root.
 
@@ -86,9 +86,10 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--seed", type=int, help="of the schedule (default: a fresh one; it is printed)")
     made.add_argument("--network", choices=("auto", "netns", "proxy"), default="auto", help="how pairs are cut")
     made.add_argument("--workload", choices=WORKLOADS, default="commands", help="what clients do")
-    made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="with --workload orm")
+    made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="for orm and fresh-reads")
     made.add_argument("--mutation", default="", help="a bug that must be found; see --list-mutations")
-    made.add_argument("--leases", action="store_true", help="with RAFTLOG['READ_LEASE']")
+    made.add_argument("--no-leases", action="store_true", help="with RAFTLOG['LEASES'] = False")
+    made.add_argument("--reads", type=int, default=READS, help=f"that fresh-reads checks at least (default {READS})")
     made.add_argument("--tls", action="store_true", help="use wss:// between the nodes (requires netns)")
     made.add_argument("--list-mutations", action="store_true", help="name the bugs and their workloads, and end")
     made.add_argument("--faults", metavar="NAME,…", help="only these (default: all that suit the workload)")
@@ -111,8 +112,8 @@ def main(arguments: list[str] | None = None) -> int:
     if given.list_mutations:
         sys.stdout.write("".join(f"{bug:<30} {name}\n" for name, each in WORKLOADS.items() for bug in each.mutations))
         return 0
-    if given.engine != "sqlite" and (given.workload != "orm" or given.network == "netns"):
-        made.error("--engine postgresql needs --workload orm, and does not work with netns")
+    if given.engine != "sqlite" and (given.workload not in ("orm", "fresh-reads") or given.network == "netns"):
+        made.error("--engine postgresql needs --workload orm or fresh-reads, and does not work with netns")
     if given.minutes <= 0 or not 1 <= given.nodes <= 9 or given.clients < 1 or given.threads < 1:
         made.error("--minutes, --clients and --threads must be positive, --nodes from 1 to 9")
     options = Options(
@@ -126,7 +127,8 @@ def main(arguments: list[str] | None = None) -> int:
         workload=given.workload,
         engine=given.engine,
         tls=given.tls,
-        leases=given.leases,
+        leases=not given.no_leases,
+        reads=given.reads,
         mutation=given.mutation,
         directory=given.directory,
     )

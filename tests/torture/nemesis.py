@@ -9,9 +9,11 @@ import math
 import random
 import sqlite3
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
 from tests.torture.clients import Clients
@@ -126,7 +128,7 @@ class Nemesis:
             return "pause_client"
         if BY_NAME[kind] in SICK_PRIMARY_KINDS:
             return "sick_primary"
-        if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot"):
+        if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot", "transfer"):
             return kind
         if kind.startswith("server_"):
             return kind.removesuffix("_leader")
@@ -152,7 +154,7 @@ class Nemesis:
             leader = leader_of(self._cluster.statuses())
             return (leader or names[0],)
         # Only followers. For older_disk, an old leader may be the only one with its last entries.
-        if kind in ("older_disk", "snapshot"):
+        if kind in ("older_disk", "snapshot", "kill_follower"):
             leader = leader_of(self._cluster.statuses())
             return (next(name for name in names if name != leader),)
         if kind in ("kill_majority", "pause_majority"):
@@ -188,6 +190,10 @@ class Nemesis:
     def _start_pause(self, strike: Strike, rng: random.Random) -> None:
         for name in strike.victims:
             self._cluster[name].pause()
+
+    def _start_transfer(self, strike: Strike, rng: random.Random) -> None:
+        with suppress(RaftlogError):  # another fault may have struck the leader
+            self._cluster[strike.victims[0]].client().request("transfer", timeout=1.0)
 
     def _start_server_killed(self, strike: Strike, rng: random.Random) -> None:
         self._servers[strike.victims[0]].kill()

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
+READS = 50_000
+
 
 @dataclass(frozen=True)
 class Options:
@@ -16,9 +18,10 @@ class Options:
     threads: int = 3
     kinds: tuple[str, ...] = ()  # of faults; if empty, all that suit the workload
     workload: str = "commands"
-    engine: str = "sqlite"  # or "postgresql", with "orm"
+    engine: str = "sqlite"  # or "postgresql", with "orm" or "fresh-reads"
     tls: bool = False  # wss:// between the nodes
-    leases: bool = False  # RAFTLOG["READ_LEASE"]
+    leases: bool = True  # RAFTLOG["LEASES"]
+    reads: int = READS  # that "fresh-reads" checks at least
     mutation: str = ""  # one of the workload's
     directory: Path | None = None  # None: a temporary directory, which stays only after a violation
     election_timeout: float = 0.5
@@ -37,8 +40,10 @@ class Options:
             parts.append(f"--engine {self.engine}")
         if self.tls:
             parts.append("--tls")
-        if self.leases:
-            parts.append("--leases")
+        if not self.leases:
+            parts.append("--no-leases")
+        if self.reads != READS:
+            parts.append(f"--reads {self.reads}")
         if self.mutation:
             parts.append(f"--mutation {self.mutation}")
         if self.kinds:

@@ -93,7 +93,7 @@ class Worker:
         connection.close()
 
     def only_read(self, stopping: Callable[[], bool]) -> None:
-        """Keep reading while the writers wait. Each way lasts long enough for a loop to fall over a second behind."""
+        """Keep reading while the writers wait. Each way lasts long enough for a loop to meet a fault."""
         from django.db import connection
 
         while not stopping():

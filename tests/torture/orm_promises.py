@@ -16,11 +16,10 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from tests.torture import records
-from tests.torture.orm_rows import IMMEDIATE, IN_A_LOOP, NEWEST, READ_COMMITTED
+from tests.torture.orm_rows import IMMEDIATE, NEWEST, READ_COMMITTED
 from tests.torture.records import Call
 
 SHOWN: Final = 5  # examples of one kind of mistake
-MAX_AGE: Final = 1.0  # seconds by which a read may be behind, unless it is the first of a unit of work
 # How a transaction may fail after BEGIN IMMEDIATE, even without a fault.
 LOCK_ERRORS: Final = ("DatabaseLocked", "TransactionNotProposed", "TransactionOutcomeUnknown")
 # These need a fault. A conflict at COMMIT is raised as WriteLockLost.
@@ -85,7 +84,7 @@ def fresh_reads(calls: Sequence[Call]) -> Checked:
         if missing:
             key = min(missing, key=acknowledged.__getitem__)
             age = call.called.at - acknowledged[key]
-            if age > (MAX_AGE if call.called.argument == IN_A_LOOP else 0.0):
+            if age > 0:
                 checked.mistakes.append(f"{_name(call)} missed marker {key}, acknowledged {age:.3f} s before it began")
     return checked
 

@@ -1,4 +1,4 @@
-"""The workload "orm" on PostgreSQL: each node has a server of its own, which faults strike too."""
+"""The workloads "orm" and "fresh-reads" on PostgreSQL: each node has a server of its own, which faults strike too."""
 
 from __future__ import annotations
 
@@ -14,17 +14,51 @@ from raftlog.testing.processes import ProcessCluster
 from tests.backends.postgresql import Replica, connect
 from tests.server_faults import FaultyServer
 from tests.torture import sick_primaries
+from tests.torture.fresh_reads import FreshReads
 from tests.torture.nemesis import Strike
 from tests.torture.options import Options
 from tests.torture.recorded import Orm
 from tests.torture.report import Report
 from tests.torture.schedule import COMMON, SERVER_KINDS, SICK_PRIMARY_KINDS
 from tests.torture.verify import STABLE_WITHIN
+from tests.torture.workload import Workload
 
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
 
 
-class OrmOnPostgresql(Orm):
+class OnPostgresql(Workload):
+    """Gives each node a server."""
+
+    def __init__(self, cluster: ProcessCluster, options: Options) -> None:
+        super().__init__(cluster, options)
+        self._settings: dict[str, dict[str, Any]] = {}  # by node
+
+    def before_start(self) -> None:
+        for node in self.cluster:
+            log_file = self.cluster.directory / f"postgresql-{node.node_id}.log"
+            server = self.servers[node.node_id] = FaultyServer(log_file)
+            settings = self._settings[node.node_id] = server.create_database("torture")
+            node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
+
+    def databases(self) -> dict[str, Path]:
+        """Copy the rows to SQLite files, which the checks read and which remain after a violation."""
+        files, deadline = super().databases(), clock.monotonic() + STABLE_WITHIN
+        while len({_copy(self._settings[name], path) for name, path in files.items()}) > 1:
+            if clock.monotonic() > deadline:
+                break  # comparing the files reports it
+        return files
+
+    def close(self) -> None:
+        super().close()
+        for server in self.servers.values():
+            server.close()
+
+
+class FreshReadsOnPostgresql(OnPostgresql, FreshReads):
+    kinds = (*FreshReads.kinds, "server_killed", "server_paused_leader")
+
+
+class OrmOnPostgresql(OnPostgresql, Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
     # A copy of a node's directory would not include its database.
@@ -38,29 +72,13 @@ class OrmOnPostgresql(Orm):
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)
-        self._settings: dict[str, dict[str, Any]] = {}  # by node
         self.sick_primaries: sick_primaries.SickPrimaries = sick_primaries.SickPrimaries(cluster, self.servers)
-
-    def before_start(self) -> None:
-        for node in self.cluster:
-            log_file = self.cluster.directory / f"postgresql-{node.node_id}.log"
-            server = self.servers[node.node_id] = FaultyServer(log_file)
-            settings = self._settings[node.node_id] = server.create_database("torture")
-            node.environment["RAFTLOG_TORTURE_POSTGRESQL"] = json.dumps(settings)
 
     def judge(self, report: Report, databases: dict[str, Path], strikes: list[Strike]) -> list[str]:
         violations = super().judge(report, databases, strikes)
         checked, report.sick_primaries = sick_primaries.judge(self.sick_primaries.episodes, self.records.calls)
         report.checked["a sick primary is replaced"] = dict(checked.counts)
         return violations + checked.problems("a sick primary is replaced, without flapping")
-
-    def databases(self) -> dict[str, Path]:
-        """Copy the rows to SQLite files, which the checks read and which remain after a violation."""
-        files, deadline = super().databases(), clock.monotonic() + STABLE_WITHIN
-        while len({_copy(self._settings[name], path) for name, path in files.items()}) > 1:
-            if clock.monotonic() > deadline:
-                break  # comparing the files reports it
-        return files
 
     def compare_fingerprints(self, databases: dict[str, Path]) -> list[str]:
         found = []
@@ -71,11 +89,6 @@ class OrmOnPostgresql(Orm):
                 except AssertionError as table:
                     found.append(f"{name} keeps other fingerprints than its rows have, of {table}")
         return found
-
-    def close(self) -> None:
-        super().close()
-        for server in self.servers.values():
-            server.close()
 
 
 def _copy(settings: dict[str, Any], path: Path) -> int:

@@ -6,6 +6,7 @@ Each thread records a history. At the end, all of them go into NODE.history, wit
 from __future__ import annotations
 
 import contextlib
+import math
 import random
 from collections.abc import Callable
 from pathlib import Path
@@ -94,7 +95,9 @@ class Worker:
         import raftlog
 
         if not self.work.barrier:
-            return contextlib.nullcontext()
+            return raftlog.max_staleness(math.inf)
+        if action == "read" and self.rng.random() < 0.5:
+            return contextlib.nullcontext()  # a plain query is linearizable too
         if action == "read":
             return raftlog.linearizable(timeout=READ_TIMEOUT)
         return raftlog.max_staleness(STALENESS, timeout=READ_TIMEOUT)

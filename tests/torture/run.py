@@ -16,6 +16,7 @@ from tests.torture import verify
 from tests.torture.disks import Disks
 from tests.torture.exactly_once import ExactlyOnce
 from tests.torture.feed import Feed
+from tests.torture.fresh_reads import FreshReads
 from tests.torture.locks import Locks
 from tests.torture.machines import Machines
 from tests.torture.nemesis import Nemesis
@@ -33,6 +34,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "orm": Orm,
     "exactly-once": ExactlyOnce,
     "feed": Feed,
+    "fresh-reads": FreshReads,
     "locks": Locks,
     "reads": Reads,
     "sick-host": SickHost,
@@ -50,9 +52,9 @@ Tell = Callable[[str], None]
 
 def workload_of(options: Options) -> type[Workload]:
     if options.engine == "postgresql":
-        from tests.torture.postgresql_workload import OrmOnPostgresql  # it needs psycopg
+        from tests.torture.postgresql_workload import FreshReadsOnPostgresql, OrmOnPostgresql  # it needs psycopg
 
-        return OrmOnPostgresql
+        return OrmOnPostgresql if options.workload == "orm" else FreshReadsOnPostgresql
     return WORKLOADS[options.workload]
 
 

@@ -74,6 +74,11 @@ SICK_HOST_KINDS: Final = (
     Kind("mute", 1, "a node that hears and cannot send"),
     Kind("deaf_leader", 1, "a leader that sends and does not hear", at_leader=True),
 )
+# Only the workload `fresh-reads` has these.
+LEASE_KINDS: Final = (
+    Kind("kill_follower", 1, "SIGKILL of a follower, then a restart"),
+    Kind("transfer", 0, "the leader asked to hand over", at_leader=True),
+)
 # Only `--engine postgresql` has these.
 SERVER_KINDS: Final = (
     Kind("server_killed", 1, "SIGKILL of a host's PostgreSQL server, then a restart"),
@@ -92,7 +97,9 @@ SICK_PRIMARY_KINDS: Final = (
 )
 # Seconds between two of them. Sooner than that, raftlog would take them for one fault that follows the primary.
 SICK_PRIMARY_SPACING: Final = 90.0
-BY_NAME: Final = {kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS, *SERVER_KINDS, *SICK_PRIMARY_KINDS)}
+BY_NAME: Final = {
+    kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS, *LEASE_KINDS, *SERVER_KINDS, *SICK_PRIMARY_KINDS)
+}
 COMMON: Final = tuple(kind.name for kind in KINDS)
 
 

@@ -100,6 +100,13 @@ def test_plain_orm_code_loses_nothing_on_postgresql(directory):
 
 
 @pytest.mark.long("torture")
+def test_every_query_is_fresh_on_postgresql(directory):
+    services.program(services.PACKAGES["postgresql"])
+    report = passed(directory, "--workload fresh-reads --engine postgresql --nodes 3 --minutes 0.3", timeout=800)
+    assert report["figures"]["reads checked"] >= 50_000
+
+
+@pytest.mark.long("torture")
 @pytest.mark.parametrize(
     ("arguments", "least"),
     [
@@ -107,7 +114,8 @@ def test_plain_orm_code_loses_nothing_on_postgresql(directory):
         ("feed", {"snapshots installed": 1, "changes read": 30}),
         ("locks --clients 3 --threads 2", {"leases": 1, "contenders paused": 1}),
         ("reads", {"writes": 10, "bounded reads": 1} | {f"linearizable reads on {name}": 1 for name in "abc"}),
-        ("reads --leases", {"writes": 10}),
+        ("reads --no-leases", {"writes": 10}),
+        ("fresh-reads", {"reads checked": 50_000, "queries of a view": 100, "queries in a transaction": 100}),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -135,6 +143,7 @@ PLANTED = {
     "no-expiry": ("locks --minutes 0.3", "^two valid leases"),
     "no-key": ("exactly-once --nodes 1 --clients 2 --faults kill_client", "were done more than once: c0"),
     "no-barrier": ("reads", "cannot be placed any more"),
+    "commit-passes-holders": ("fresh-reads --faults isolate,pause --reads 1000", "(?s)stale reads.*by its lease"),
 }
 
 

@@ -40,7 +40,7 @@ def judge(tmp_path):
 MANY = [insert(key, 1, 2) for key in range(1, 26)]
 KEPT = [
     [insert(1, 1, 2), read([], 1.9)],
-    [insert(1, 1, 2), read([], 2.9, orm_rows.IN_A_LOOP)],
+    [insert(1, 1, 2), read([], 1.9, orm_rows.IN_A_LOOP)],
     [*MANY, read(range(6, 26), 3)],
     [insert(2, 1, 3), insert(1, 2, 4)],
     [hold(1, 1, 2), hold(2, 2.1, 3)],
@@ -48,7 +48,7 @@ KEPT = [
 ]
 BROKEN = [
     ([insert(1, 1, 2), read([], 2.1)], "fresh reads", "missed marker 1, acknowledged 0.100 s before"),
-    ([insert(1, 1, 2), read([], 3.1, orm_rows.IN_A_LOOP)], "fresh reads", "acknowledged 1.100 s before"),
+    ([insert(1, 1, 2), read([], 2.1, orm_rows.IN_A_LOOP)], "fresh reads", "acknowledged 0.100 s before"),
     ([insert(1, 1, 9), insert(2, 1, 2), read([], 3)], "fresh reads", "missed marker 2"),
     ([*MANY, read([5, *range(7, 26)], 3)], "fresh reads", "missed marker 6"),
     ([insert(3, 1, 2), insert(1, 1, 3), insert(2, 4, 5)], "keys in order", "got key 2, but insert c1-3"),

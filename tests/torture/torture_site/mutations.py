@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
+from raftlog.consensus import read_leases
 from raftlog.runtime import clock
 
 
@@ -92,10 +93,21 @@ def no_expiry() -> None:
     Lease._remaining = lambda self: 0.0 if self._lost else self.ttl
 
 
+def commit_passes_holders() -> None:
+    """Commit an entry as soon as a majority has it, although a holder of a read lease does not."""
+
+    def commit_limit(state: Any, majority_index: int, now: float) -> int:
+        read_leases.expire_leases(state, now)
+        return majority_index
+
+    read_leases.commit_limit = commit_limit
+
+
 MUTATIONS: Final[dict[str, Callable[[], None]]] = {
     "skip-certification-of-reads": skip_certification_of_reads,
     "skip-certification": skip_certification,
     "feed-apart": feed_apart,
     "local-clock-after": local_clock_after,
     "no-expiry": no_expiry,
+    "commit-passes-holders": commit_passes_holders,
 }

@@ -1,0 +1,200 @@
+"""An application process of the workload `fresh-reads`: one thread writes, and the others read until stdin ends.
+
+Each table has a row for each host, which only that host writes, and whose value only grows. The threads keep their
+connections, and never begin a request.
+"""
+
+from __future__ import annotations
+
+import mmap
+import random
+import threading
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.exceptions import RaftlogError
+from raftlog.runtime import clock
+from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
+
+
+class Table(NamedTuple):
+    model: str
+    field: str
+    writes: int  # its weight among all writes
+    reads: int  # likewise
+
+
+TABLES: Final = (
+    Table("Hit", "count", writes=60, reads=1),
+    Table("Counter", "value", writes=30, reads=1),
+    Table("Account", "balance", writes=5, reads=5),
+    Table("Joint", "balance", writes=1, reads=5),
+)
+VIEW: Final = "torture_hit_counts"  # of the first table
+QUERY, THROUGH_VIEW, IN_TRANSACTION = WAYS = ("queries", "queries of a view", "queries in a transaction")
+WAY_WEIGHTS: Final = (92, 4, 4)
+BY_LEASE, FAILED = "of them answered by the lease alone", "reads that failed"
+FIGURES: Final = (*WAYS, BY_LEASE, FAILED)
+WRITE_PAUSE, READ_PAUSE = 0.1, 0.004  # seconds between two calls of a thread, at most
+
+
+class Work(msgspec.Struct):
+    """The work of a process, which clients.py sends as one line of JSON."""
+
+    name: str
+    host: int  # from 0
+    hosts: int
+    threads: int  # that read
+    seed: int
+    directory: str
+
+
+class Board:
+    """The numbers that all processes of a run share, in a mapped file. A processor stores each of them atomically.
+
+    `acknowledged` and `shown` have a lower bound for the value of each row, by table and host. `counts` has FIGURES, by
+    host and thread.
+    """
+
+    def __init__(self, directory: Path, hosts: int, threads: int) -> None:
+        rows, size = len(TABLES) * hosts, 8 * hosts * (2 * len(TABLES) + threads * len(FIGURES))
+        with (directory / "board").open("a+b") as file:
+            file.truncate(size)
+            numbers = memoryview(mmap.mmap(file.fileno(), size)).cast("q")
+        self.acknowledged = _divided(numbers[:rows], hosts)
+        self.shown = _divided(numbers[rows : 2 * rows], hosts)
+        self.counts = [_divided(each, len(FIGURES)) for each in _divided(numbers[2 * rows :], threads * len(FIGURES))]
+
+    def figures(self) -> dict[str, int]:
+        threads = [thread for host in self.counts for thread in host]
+        return {name: sum(thread[position] for thread in threads) for position, name in enumerate(FIGURES)}
+
+
+def _divided(numbers: memoryview, length: int) -> list[memoryview]:
+    return [numbers[start : start + length] for start in range(0, len(numbers), length)]
+
+
+def model_of(table: Table) -> Any:
+    from django.apps import apps
+
+    return apps.get_model("torture", table.model)
+
+
+def fill(hosts: int) -> None:
+    from django.db import connection
+
+    for table in TABLES:
+        more = {"pair": 0} if table.model == "Joint" else {}
+        model = model_of(table)
+        model.objects.bulk_create(model(pk=host + 1, **{table.field: 0}, **more) for host in range(hosts))
+    with connection.cursor() as cursor:
+        cursor.execute(f"CREATE VIEW {VIEW} AS SELECT id, count FROM torture_hit")
+
+
+def succeeds(call: Callable[[], object]) -> bool:
+    """Return whether the call met no error that a fault may cause."""
+    from django.db import InterfaceError, OperationalError, connection
+
+    try:
+        call()
+    except (RaftlogError, OperationalError, InterfaceError):
+        if connection.connection is not None and not connection.is_usable():  # PostgreSQL's server may be gone
+            connection.close()
+        clock.sleep(0.02)
+        return False
+    return True
+
+
+def write(work: Work, board: Board, stopping: Callable[[], bool]) -> None:
+    """Write this host's rows, and record when each write was acknowledged."""
+    rng = random.Random(f"{work.seed}/{work.name}")
+    with Path(work.directory, f"{work.name}.writes").open("w", buffering=1) as moments:
+        while not stopping():
+            clock.sleep(rng.uniform(0, WRITE_PAUSE))
+            (number,) = rng.choices(range(len(TABLES)), [table.writes for table in TABLES])
+            table, value = TABLES[number], board.acknowledged[number][work.host] + 1
+            # An earlier write whose outcome is unknown may still be applied, and must not lower the value then.
+            row = model_of(table).objects.filter(pk=work.host + 1, **{f"{table.field}__lt": value})
+            if succeeds(partial(row.update, **{table.field: value})):
+                board.acknowledged[number][work.host] = value
+                moments.write(f"{clock.monotonic()}\n")
+                note_acknowledged(work.directory)
+
+
+class Reader:
+    """One thread. It writes a line to its process's file NAME.stale for each stale read."""
+
+    current = threading.local()
+
+    def __init__(self, work: Work, board: Board, number: int) -> None:
+        self._work, self._board = work, board
+        self._rng = random.Random(f"{work.seed}/{work.name}/{number}")
+        self._counts = board.counts[work.host][number]
+
+    def run(self, stopping: Callable[[], bool]) -> None:
+        rng = self._rng
+        while not stopping():
+            clock.sleep(rng.uniform(0, READ_PAUSE))
+            (way,) = rng.choices(WAYS, WAY_WEIGHTS)
+            (number,) = rng.choices(range(len(TABLES)), [table.reads for table in TABLES])
+            self.current.is_by_lease = False
+            if succeeds(partial(self._check, way, 0 if way == THROUGH_VIEW else number)):
+                self._counts[FIGURES.index(way)] += 1
+                self._counts[FIGURES.index(BY_LEASE)] += self.current.is_by_lease
+            else:
+                self._counts[FIGURES.index(FAILED)] += 1
+
+    def _check(self, way: str, number: int) -> None:
+        table, shown = TABLES[number], self._board.shown[number]
+        bounds = {"acknowledged": self._board.acknowledged[number].tolist(), "shown": shown.tolist()}
+        values = self._read(way, table)
+        for host, value in enumerate(values):
+            for what, least in bounds.items():
+                if value < least[host]:
+                    self._report(f"{way}: {table.model} {host + 1} was {value}, after {least[host]} had been {what}")
+            if value > shown[host]:  # if two readers race, the lower value may stay, which is a bound too
+                shown[host] = value
+
+    def _read(self, way: str, table: Table) -> list[int]:
+        from django.db import connection, transaction
+
+        if way == THROUGH_VIEW:
+            with connection.cursor() as cursor:
+                cursor.execute(f"SELECT count FROM {VIEW} ORDER BY id")
+                return [value for (value,) in cursor.fetchall()]
+        values = model_of(table).objects.order_by("pk").values_list(table.field, flat=True)
+        if way == QUERY:
+            return list(values)
+        with transaction.atomic():
+            return list(values)
+
+    def _report(self, text: str) -> None:
+        source = "its lease" if self.current.is_by_lease else "its node"
+        with Path(self._work.directory, f"{self._work.name}.stale").open("a") as file:
+            file.write(f"at {clock.monotonic():.3f} on host {self._work.host + 1}, confirmed by {source}, {text}\n")
+
+
+def notice_leases() -> None:
+    """Tell each reader whether its last statement ran without asking the node."""
+    from raftlog.backends import freshness
+
+    def is_fresh(*arguments: Any) -> bool:
+        answer = Reader.current.is_by_lease = original(*arguments)
+        return answer
+
+    original, freshness.is_fresh = freshness.is_fresh, is_fresh  # type: ignore[assignment]
+
+
+def run(work: Work, stopping: Callable[[], bool]) -> None:
+    board = Board(Path(work.directory), work.hosts, work.threads)
+    notice_leases()
+    readers = [Reader(work, board, number).run for number in range(work.threads)]
+    run_threads([partial(write, work, board), *readers], stopping)
+
+
+if __name__ == "__main__":
+    client_main(Work, run)
