@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from tests.simulation.disk import UNLIMITED
@@ -62,7 +63,7 @@ def plan_faults(
 ) -> list[PlannedFault]:
     """All faults of a run, in order, numbered from `first_number`."""
     plan: list[PlannedFault] = []
-    if not names:
+    if not names or events_per_fault == inf:
         return plan
     at = rng.expovariate(1 / events_per_fault)
     weights = [OPERATIONS[name].weight for name in names]

@@ -19,13 +19,19 @@ from tests.simulation.workload import configure_django
 # The leader's lease (consensus/leases.py)
 
 
-@mutation("lease-survives-timeout-now", "a leader goes on reading by its lease after it sent TimeoutNow", leases=True)
+@mutation(
+    "lease-survives-timeout-now",
+    "a leader goes on reading by its lease after it sent TimeoutNow",
+    fault="hand-over-too-late",
+)
 def _lease_survives_timeout_now() -> list[Patch]:
     return [(timeout_now, "end_lease", lambda state: None)]
 
 
 @mutation(
-    "votes-in-spite-of-leases", "a lost connection shortens the refusal of votes though leases are on", leases=True
+    "votes-in-spite-of-leases",
+    "a lost connection shortens the refusal of votes though leases are on",
+    fault="cut-off-leader",
 )
 def _votes_in_spite_of_leases() -> list[Patch]:
     def holds(state: ServerState, now: float) -> bool:
@@ -35,7 +41,9 @@ def _votes_in_spite_of_leases() -> list[Patch]:
 
 
 @mutation(
-    "candidate-forgets-its-promise", "a follower that holds its vote for others stands for election itself", leases=True
+    "candidate-forgets-its-promise",
+    "a follower that holds its vote for others stands for election itself",
+    fault="cut-off-leader-gradually",
 )
 def _candidate_forgets_its_promise() -> list[Patch]:
     return [(request_vote, "holds_votes", lambda state, now: False)]
@@ -44,7 +52,7 @@ def _candidate_forgets_its_promise() -> list[Patch]:
 # The safety conditions of consensus/read_leases.py, by their numbers
 
 
-@mutation("commit-passes-holders", "condition 1: an entry commits as soon as a majority has it", leases=True)
+@mutation("commit-passes-holders", "condition 1: an entry commits as soon as a majority has it", fault="isolate-reader")
 def _commit_passes_holders() -> list[Patch]:
     def commit_limit(state: ServerState, majority_index: int, now: float) -> int:
         read_leases.expire_leases(state, now)
@@ -53,7 +61,11 @@ def _commit_passes_holders() -> list[Patch]:
     return [(read_leases, "commit_limit", commit_limit)]
 
 
-@mutation("restarted-holder-acknowledges", "condition 1: a new process acknowledges for the earlier one", leases=True)
+@mutation(
+    "restarted-holder-acknowledges",
+    "condition 1: a new process acknowledges for the earlier one",
+    fault="restart-holder",
+)
 def _restarted_holder_acknowledges() -> list[Patch]:
     def receive_request(state: ServerState, progress: Progress, message: Any, now: float) -> bool:
         for (peer, _), lease in state.as_leader.granted_leases.items():
@@ -66,7 +78,7 @@ def _restarted_holder_acknowledges() -> list[Patch]:
     return [(read_leases, "receive_request", receive_request)]
 
 
-@mutation("grant-survives-reboot", "condition 1: a process accepts a grant for an earlier one", leases=True)
+@mutation("grant-survives-reboot", "condition 1: a process accepts a grant for an earlier one", fault="restart-holder")
 def _grant_survives_reboot() -> list[Patch]:
     def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
         original(state, grant and msgspec.structs.replace(grant, run_id=state.run_id))
@@ -75,7 +87,9 @@ def _grant_survives_reboot() -> list[Patch]:
     return [(read_leases, "receive_grant", receive_grant)]
 
 
-@mutation("grant-before-entries", "condition 2: a follower that lacks committed entries gets a lease", leases=True)
+@mutation(
+    "grant-before-entries", "condition 2: a follower that lacks committed entries gets a lease", fault="isolate-reader"
+)
 def _grant_before_entries() -> list[Patch]:
     def grant(state: ServerState, peer: str, progress: Progress, last_index: int, now: float) -> LeaseGrant | None:
         return original(state, peer, progress, state.commit_index, now)
@@ -84,7 +98,9 @@ def _grant_before_entries() -> list[Patch]:
     return [(read_leases, "grant", grant)]
 
 
-@mutation("lease-counts-from-grant", "condition 3: a holder counts its lease from the grant's arrival", leases=True)
+@mutation(
+    "lease-counts-from-grant", "condition 3: a holder counts its lease from the grant's arrival", fault="late-grant"
+)
 def _lease_counts_from_grant() -> list[Patch]:
     def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
         original(state, grant and msgspec.structs.replace(grant, requested_at=state.latest_now))
@@ -93,7 +109,11 @@ def _lease_counts_from_grant() -> list[Patch]:
     return [(read_leases, "receive_grant", receive_grant)]
 
 
-@mutation("grant-outlasts-leader", "condition 4: a follower's lease may end after its leader's", leases=True)
+@mutation(
+    "grant-outlasts-leader",
+    "condition 4: a follower's lease may end after its leader's",
+    fault="cut-off-leader-with-holder",
+)
 def _grant_outlasts_leader() -> list[Patch]:
     def grant(state: ServerState, *arguments: Any) -> LeaseGrant | None:
         end = inf if read_leases.lease_end(state) > -inf else -inf
@@ -104,12 +124,20 @@ def _grant_outlasts_leader() -> list[Patch]:
     return [(read_leases, "grant", grant)]
 
 
-@mutation("transfer-passes-holders", "condition 5: TimeoutNow is sent while followers have leases", leases=True)
+@mutation(
+    "transfer-passes-holders",
+    "condition 5: TimeoutNow is sent while followers have leases",
+    fault="hand-over-past-holder",
+)
 def _transfer_passes_holders() -> list[Patch]:
     return [(timeout_now, "last_expiry", lambda state: -inf)]
 
 
-@mutation("revocation-unconfirmed", "condition 6: a lease ends when the leader stops granting it", leases=True)
+@mutation(
+    "revocation-unconfirmed",
+    "condition 6: a lease ends when the leader stops granting it",
+    fault="hand-over-past-holder",
+)
 def _revocation_unconfirmed() -> list[Patch]:
     def grant(state: ServerState, peer: str, progress: Progress, *arguments: Any) -> LeaseGrant | None:
         granted = original(state, peer, progress, *arguments)
@@ -121,7 +149,11 @@ def _revocation_unconfirmed() -> list[Patch]:
     return [(read_leases, "grant", grant)]
 
 
-@mutation("grant-survives-release", "condition 6: a holder accepts a grant from before its release", leases=True)
+@mutation(
+    "grant-survives-release",
+    "condition 6: a holder accepts a grant from before its release",
+    fault="grant-after-release",
+)
 def _grant_survives_release() -> list[Patch]:
     def receive_grant(state: ServerState, grant: LeaseGrant | None) -> None:
         original(state, grant and msgspec.structs.replace(grant, number=state.next_lease_request))
@@ -130,20 +162,22 @@ def _grant_survives_release() -> list[Patch]:
     return [(read_leases, "receive_grant", receive_grant)]
 
 
-@mutation("stuck-holder-keeps-lease", "a holder that stores nothing has its lease renewed", leases=True)
-def _stuck_holder_keeps_lease() -> list[Patch]:
-    return [(read_leases, "_is_stuck", lambda state, lease, now: False)]
+@mutation("lease-never-expires", "commits wait for a holder until it releases its lease", fault="restart-holder")
+def _lease_never_expires() -> list[Patch]:
+    return [(read_leases, "expire_leases", lambda state, now: None), (read_leases, "next_expiry", lambda state: inf)]
 
 
 # Marks
 
 
-@mutation("acknowledged-before-marked", "a holder marks an entry only when it learns of its commit", leases=True)
+@mutation(
+    "acknowledged-before-marked", "a holder marks an entry only when it learns of its commit", fault="stop-reading"
+)
 def _acknowledged_before_marked() -> list[Patch]:
     return [(lease_publisher, "last_possible_commit", lambda state: state.commit_index)]
 
 
-@mutation("marks-cleared-at-commit", "marks are cleared before the database shows their entry", leases=True)
+@mutation("marks-cleared-at-commit", "marks are cleared before the database shows their entry", fault="stop-reading")
 def _marks_cleared_at_commit() -> list[Patch]:
     def update_marks(self: LeasePublisher) -> None:
         with patched(self._raft, "last_applied", self._raft.commit_index):
@@ -153,7 +187,7 @@ def _marks_cleared_at_commit() -> list[Patch]:
     return [(LeasePublisher, "_update_marks", update_marks)]
 
 
-@mutation("marks-miss-a-table", "a transaction's first table is not marked", workload="sql", leases=True)
+@mutation("marks-miss-a-table", "a transaction's first table is not marked", workload="sql", fault="clock-drift")
 def _marks_miss_a_table() -> list[Patch]:
     configure_django()
     from raftlog.state_machine.transactions import changed_tables

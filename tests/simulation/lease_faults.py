@@ -99,7 +99,7 @@ def cut_off_leader_gradually(simulation: Simulation, rng: random.Random) -> str:
 @operation("cut-off-leader-with-holder", 2, feature="leases")
 def cut_off_leader_with_holder(simulation: Simulation, rng: random.Random) -> str:
     leader, holder = simulation.leader(), _some_holder(simulation, rng)
-    if leader is None or holder is None:
+    if leader is None or holder is None or simulation.network.cut:  # with further cuts, no side has a majority
         return ""
     others = [peer for peer in leader.peers if peer != holder.node_id]
     _cut_between(simulation, [leader.node_id, holder.node_id], others)
@@ -157,12 +157,13 @@ def isolate_reader(simulation: Simulation, rng: random.Random) -> str:
 
 @operation("stuck-holder", 2, feature="leases")
 def stuck_holder(simulation: Simulation, rng: random.Random) -> str:
-    """A holder answers heartbeats, but stores nothing."""
-    if (holder := _some_holder(simulation, rng)) is None:
+    """A holder answers heartbeats, but stores nothing. Only one does so at a time."""
+    holder = _some_holder(simulation, rng)
+    if holder is None or not all(node.disk.free_bytes for node in simulation.nodes_in_order):
         return ""
     disk = holder.disk
     disk.free_bytes = 0
-    simulation.after(rng.choice((0.2, 3.0, 3.0)), lambda: setattr(disk, "free_bytes", UNLIMITED))
+    simulation.after(rng.choice((0.2, 1.0, 3.0)), lambda: setattr(disk, "free_bytes", UNLIMITED))
     return holder.node_id
 
 

@@ -21,19 +21,25 @@ class Mutation:
     bug: str
     patches: Callable[[], list[Patch]]
     workload: str = "kv"  # of the simulation that finds it
-    leases: bool = False  # likewise: whether that run has leases
+    # For a bug of leases: the only fault of that run, so that the bug stays easy to find when the protocol changes.
+    fault: str = ""
+
+    @property
+    def leases(self) -> bool:
+        """Whether that run has leases."""
+        return bool(self.fault)
 
 
 MUTATIONS: Final[dict[str, Mutation]] = {}
 
 
 def mutation(
-    name: str, bug: str, *, workload: str = "kv", leases: bool = False
+    name: str, bug: str, *, workload: str = "kv", fault: str = ""
 ) -> Callable[[Callable[[], list[Patch]]], Callable[[], list[Patch]]]:
     """Put a mutation into the registry."""
 
     def register(patches: Callable[[], list[Patch]]) -> Callable[[], list[Patch]]:
-        MUTATIONS[name] = Mutation(name, bug, patches, workload, leases)
+        MUTATIONS[name] = Mutation(name, bug, patches, workload, fault)
         return patches
 
     return register

@@ -52,11 +52,11 @@ def first_seed(name: str, max_seeds: int = MAX_SEEDS) -> dict[str, Any] | None:
     """
     from tests.simulation.simulation import Options, simulate
 
-    workload = MUTATIONS[name].workload
+    bug = MUTATIONS[name]
     with mutated(name):
-        for nodes, events in ((5, 2000), (3, 2000), (5, LONG), (3, LONG)) if workload == "kv" else ((3, 2000),):
+        for nodes, events in ((5, 2000), (3, 2000), (5, LONG), (3, LONG)) if bug.workload == "kv" else ((3, 2000),):
             for seed in range(max_seeds):
-                options = Options(seed, nodes, events, workload=workload, leases=MUTATIONS[name].leases)
+                options = Options(seed, nodes, events, workload=bug.workload, leases=bug.leases, fault=bug.fault)
                 report = simulate(options)
                 if report.violation:
                     found = {"seed": seed, "nodes": nodes, "events": options.events}

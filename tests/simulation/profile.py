@@ -45,6 +45,9 @@ class Profile:
     compact_after: int = 1 << 60
     kept_tail: int = 0
     chunk_bytes: int = 1000
+    # Like `faults` and `events_per_fault`, for those of lease_faults.py.
+    lease_faults: list[str] = field(default_factory=list)
+    events_per_lease_fault: float = INFINITY
     # Whether the clocks break the assumption of leases, so that reads by lease may be stale.
     has_wrong_clocks: bool = True
     # The nodes whose settings differ from `settings`.
@@ -59,6 +62,7 @@ class Profile:
             f"network {self.network}, segments of {self.segment_bytes} bytes, {self.clients} clients, "
             f"faults {', '.join(self.faults) or 'none'} every {self.events_per_fault:.0f} events, "
             f"besides {' and '.join(self.features) or 'nothing'} every {self.events_per_action:.0f} events, "
+            f"against leases {', '.join(self.lease_faults) or 'nothing'}, "
             f"other settings on {', '.join(self.other_settings) or 'no node'}"
         )
 
@@ -92,8 +96,8 @@ def draw_application_faults(rng: random.Random, profile: Profile) -> None:
         profile.network.max_delay = min(profile.network.max_delay, 0.02)
 
 
-def draw_leases(rng: random.Random, profile: Profile) -> None:
-    """Switch leases on, with their faults (lease_faults.py).
+def draw_leases(rng: random.Random, profile: Profile, fault_names: list[str]) -> None:
+    """Switch leases on, with a few of their faults. If only one is given, the run has no others.
 
     The clocks keep to their condition: no jumps, and rates that differ by less than CLOCK_DRIFT.
     """
@@ -102,12 +106,15 @@ def draw_leases(rng: random.Random, profile: Profile) -> None:
     profile.settings = replace(profile.settings, read_lease=True, stabilization_period=period)
     profile.has_wrong_clocks, profile.clock_skew = False, rng.choice((0.0, RIGHT_CLOCK_SKEW))
     profile.faults = [name for name in profile.faults if name not in ("clock-rate", "clock-jump")]
-    profile.features += ("leases",)
+    profile.lease_faults = sorted(rng.sample(fault_names, min(rng.choice((1, 3, 5)), len(fault_names))))
+    profile.events_per_lease_fault = rng.choice((120.0, 250.0))
     profile.readers = max(profile.readers, 2)
-    if rng.random() < 0.5:  # a lease needs a leader that lasts, and holders that answer in time
+    if len(fault_names) == 1:
+        profile.events_per_action = INFINITY
+    if len(fault_names) == 1 or rng.random() < 0.5:  # a lease needs a lasting leader, and holders that answer in time
         profile.faults, profile.network.drop, profile.network.slow = [], 0.0, 0.0
         profile.network.max_delay = min(profile.network.max_delay, 0.02)
-        profile.events_per_action = max(profile.events_per_action, 100.0)
+        profile.events_per_action = max(profile.events_per_action, 200.0)
         profile.features = tuple(name for name in profile.features if name not in ("repair", "clocks", "old-disks"))
 
 
@@ -116,7 +123,7 @@ def draw_unequal_hosts(rng: random.Random, profile: Profile, node_ids: list[str]
     if rng.random() < 0.2:
         profile.has_wrong_clocks, profile.clock_skew = True, rng.choice((0.05, 0.3))
         profile.faults = sorted({*profile.faults, "clock-rate", "clock-jump"})
-        profile.features += ("wrong-clocks",)
+        profile.lease_faults.append("clock-stops")
     if rng.random() < 0.3:
         others = (
             replace(profile.settings, read_lease=False),

@@ -21,6 +21,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from typing import Any, TextIO
 
 from raftlog.runtime import clock
+from tests.simulation.faults import names_of
 from tests.simulation.mutations import MUTATIONS, mutated
 from tests.simulation.shrink import shrink
 from tests.simulation.simulation import Options, Report, simulate
@@ -69,6 +70,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--without", type=numbers, default=[], help="leave out the planned faults of these numbers")
     parser.add_argument("--leases", action=argparse.BooleanOptionalAction, help="by default, most seeds have them")
+    parser.add_argument("--fault", choices=names_of("leases"), default="", help="with leases: no fault but this one")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trace", metavar="FILE", help="write every event of a single seed")
     parser.add_argument("--html", metavar="FILE", help="write the timeline of a history that is not linearizable")
@@ -79,6 +81,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     options = parser.parse_args(arguments)
     if options.mutation and options.leases is None:
         options.leases = MUTATIONS[options.mutation].leases
+        options.fault = options.fault or MUTATIONS[options.mutation].fault
     if not options.workload:
         options.workload = MUTATIONS[options.mutation].workload if options.mutation else "kv"
     return options
@@ -96,8 +99,9 @@ def numbers(text: str) -> Sequence[int]:
 
 
 def _reports(options: argparse.Namespace) -> Iterator[Report]:
+    without = frozenset(options.without)
     work = [
-        Options(seed, options.nodes, options.events, frozenset(options.without), options.workload, options.leases)
+        Options(seed, options.nodes, options.events, without, options.workload, options.leases, options.fault)
         for seed in options.seeds
     ]
     keep_trace = bool(options.trace)

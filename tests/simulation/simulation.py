@@ -61,6 +61,7 @@ class Options:
     without: frozenset[int] = frozenset()
     workload: str = "kv"  # or "sql"
     leases: bool | None = None  # None: the seed decides
+    fault: str = ""  # one of lease_faults.py, if a run with leases is to have no other
 
     def command(self, mutation: str = "") -> str:
         """The command that replays the run."""
@@ -70,6 +71,8 @@ class Options:
             parts.append(f"--workload {self.workload}")
         if self.leases is not None:
             parts.append("--leases" if self.leases else "--no-leases")
+        if self.fault:
+            parts.append(f"--fault {self.fault}")
         if self.without:
             parts.append(f"--without {','.join(map(str, sorted(self.without)))}")
         if mutation:
@@ -116,8 +119,8 @@ class Simulation:
             draw_application_faults(self.rng("features"), self.profile)
         self.node_ids = [f"n{number}" for number in range(1, options.nodes + 1)]
         if self.rng("has leases").random() < LEASE_SHARE if options.leases is None else options.leases:
-            draw_leases(self.rng("leases"), self.profile)
-            if options.workload == "kv":
+            draw_leases(self.rng("leases"), self.profile, [options.fault] if options.fault else names_of("leases"))
+            if options.workload == "kv" and not options.fault:
                 draw_unequal_hosts(self.rng("unequal hosts"), self.profile, self.node_ids)
         self.has_snapshots = "snapshots" in self.profile.features
         self.has_write_locks = options.workload == "sql"  # otherwise, reports of no claims would only use up events
@@ -156,6 +159,8 @@ class Simulation:
         plan = plan_faults(self.rng("faults"), profile.faults, profile.events_per_fault, events)
         actions = names_of(*profile.features)
         plan += plan_faults(self.rng("actions"), actions, profile.events_per_action, events, len(plan))
+        rng = self.rng("lease faults")
+        plan += plan_faults(rng, profile.lease_faults, profile.events_per_lease_fault, events, len(plan))
         rng = self.rng("clones")  # clones have their own random source and plan, so that old seeds give the same runs
         if self.options.workload == "kv" and rng.random() < 0.3:
             plan += plan_faults(rng, names_of("clones"), rng.choice((100.0, 400.0)), events, len(plan))

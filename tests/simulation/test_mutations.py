@@ -27,9 +27,9 @@ def violation_without_mutation(options):
 def test_the_simulation_finds(name):
     """The recorded seed finds the bug, and is clean without it."""
     entry = recorded()[name]
-    mutation = MUTATIONS[name]
+    bug = MUTATIONS[name]
     options = Options(
-        entry["seed"], entry["nodes"], entry["events"], workload=mutation.workload, leases=mutation.leases
+        entry["seed"], entry["nodes"], entry["events"], workload=bug.workload, leases=bug.leases, fault=bug.fault
     )
     with mutated(name):
         found = simulate(options).violation

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.seeds import FIRST_SEED
-from tests.simulation.faults import OPERATIONS, PlannedFault, names_of
+from tests.simulation.faults import OPERATIONS, PlannedFault
 from tests.simulation.mutations import MUTATIONS, mutated
 from tests.simulation.shrink import shrink
 from tests.simulation.simulate import main, numbers
@@ -40,7 +40,7 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
     """A cluster in which nobody gets a lease would pass the checks of leases too. So this test counts the work."""
     missing = {"reads by lease while other keys are marked", "reads by lease of a node that is not running"}
     missing |= {"commits that wait for a holder", "LeaseWithheld", "TransferAbandoned"}
-    missing |= {f"fault: {name}" for name in names_of("leases", "wrong-clocks")}
+    missing |= {"fault: clock-stops", "fault: stop-reading", "fault: stuck-holder"}
     for seed in range(40):
         report = simulate(Options(seed, leases=True))
         assert not report.violation, report.options.command()
