@@ -10,7 +10,8 @@ import mmap
 import random
 import threading
 from collections.abc import Callable
-from functools import partial
+from contextlib import nullcontext
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -39,7 +40,8 @@ QUERY, THROUGH_VIEW, IN_TRANSACTION = WAYS = ("queries", "queries of a view", "q
 WAY_WEIGHTS: Final = (92, 4, 4)
 BY_LEASE, FAILED = "of them answered by the lease alone", "reads that failed"
 FIGURES: Final = (*WAYS, BY_LEASE, FAILED)
-WRITE_PAUSE, READ_PAUSE = 0.1, 0.004  # seconds between two calls of a thread, at most
+WRITE_PAUSE, READ_PAUSE = 0.1, 0.04  # seconds, at most
+READS_PER_PAUSE: Final = 10
 
 
 class Work(msgspec.Struct):
@@ -82,6 +84,11 @@ def model_of(table: Table) -> Any:
     from django.apps import apps
 
     return apps.get_model("torture", table.model)
+
+
+@cache
+def query_of(table: Table) -> str:
+    return str(model_of(table).objects.order_by("pk").values_list(table.field).query)
 
 
 def fill(hosts: int) -> None:
@@ -138,7 +145,8 @@ class Reader:
     def run(self, stopping: Callable[[], bool]) -> None:
         rng = self._rng
         while not stopping():
-            clock.sleep(rng.uniform(0, READ_PAUSE))
+            if rng.random() < 1 / READS_PER_PAUSE:
+                clock.sleep(rng.uniform(0, READ_PAUSE))
             (way,) = rng.choices(WAYS, WAY_WEIGHTS)
             (number,) = rng.choices(range(len(TABLES)), [table.reads for table in TABLES])
             self.current.is_by_lease = False
@@ -162,15 +170,11 @@ class Reader:
     def _read(self, way: str, table: Table) -> list[int]:
         from django.db import connection, transaction
 
-        if way == THROUGH_VIEW:
-            with connection.cursor() as cursor:
-                cursor.execute(f"SELECT count FROM {VIEW} ORDER BY id")
-                return [value for (value,) in cursor.fetchall()]
-        values = model_of(table).objects.order_by("pk").values_list(table.field, flat=True)
-        if way == QUERY:
-            return list(values)
-        with transaction.atomic():
-            return list(values)
+        # The text is the ORM's, but building it each time would take longer than the query.
+        sql = f"SELECT count FROM {VIEW} ORDER BY id" if way == THROUGH_VIEW else query_of(table)
+        with transaction.atomic() if way == IN_TRANSACTION else nullcontext(), connection.cursor() as cursor:
+            cursor.execute(sql)
+            return [value for (value,) in cursor.fetchall()]
 
     def _report(self, text: str) -> None:
         source = "its lease" if self.current.is_by_lease else "its node"

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from django.db import connections
 
-from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, KEY, OPEN_SESSION, EntryBatch, Run
+from raftlog.backends.sqlite3.sql.read_tables import ReadTables
+from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, KEY, OPEN_SESSION, TRANSACTION, EntryBatch, Run
 from raftlog.runtime.ports import APPLIED, Outcome
 from raftlog.state_machine.batch import Entry
 from raftlog.state_machine.commands.context import CommandContext
@@ -28,7 +29,7 @@ from tests.simulation.sql.attempt import Attempt, Call, Ending
 from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.host import declare, forget
 from tests.simulation.sql.key_order import KeyOrder
-from tests.simulation.sql.machine import ImpatientStateMachine, contents, difference, executor, in_words
+from tests.simulation.sql.machine import ImpatientStateMachine, contents, difference, executor, in_words, rows_of
 from tests.simulation.sql.program import INSERT_KEY
 from tests.simulation.sql.write_lock import HostWriteLock
 
@@ -117,7 +118,18 @@ class _Check:
             return
         self.effective.add(entry.index)
         self.workload.simulation.counters["fast inserts"] += bool(apply_result.first_key)
+        is_marked = self.workload.simulation.profile.has_leases and entry.payload[0] == TRANSACTION
+        before = _replicated(contents(self.connection)) if is_marked else {}
         self.rerun(attempt, f"entry {entry.index}", keep=True)
+        self.check_marks(entry, attempt, before)
+
+    def check_marks(self, entry: Entry, attempt: Attempt, before: dict[str, Any]) -> None:
+        """9. A query of a table that has changed since `before` must wait for this entry, even on a holder."""
+        tables = ReadTables(self.connection.cursor())
+        for name in [name for name, rows in before.items() if name and rows != rows_of(self.connection, name)]:
+            if not self.workload.marks_of_transaction(entry.payload) & tables.marks(frozenset({name})):
+                text = f"entry {entry.index} changes {name}, and does not mark it:\n{attempt.text()}"
+                raise Violation("an entry marks its tables", text)
 
     def check_refusal(self, index: int, apply_result: ApplyResult, attempt: Attempt) -> None:
         """5. A transaction is refused only if an entry that it could not know of had an effect."""

@@ -13,7 +13,7 @@ These promises are checked, besides those of safety.py:
 7. Auto-increment keys are in order, and none is used twice (key_order.py).
 8. No application sees an error that the documentation does not name.
 9. No read is stale. Every query and every transaction sees each change that any host had applied when it began, which
-   includes every acknowledged one.
+   includes every acknowledged one. Each entry marks the tables whose rows it changes on plain SQLite.
 10. The write lock has one holder (holders.py).
 
 1, 2 and 8 to 10 are checked during the run, and the others at its end (serial.py).
