@@ -1,6 +1,7 @@
 """A request is named by its URL pattern wherever raftlog reports it, because its path may be a secret."""
 
 import sys
+from unittest.mock import Mock
 
 import pytest
 from django.conf.urls.i18n import i18n_patterns
@@ -107,3 +108,12 @@ def test_a_refused_request_is_logged_without_its_path(settings, client, caplog):
 def test_a_process_is_named_without_its_arguments(monkeypatch, argv, expected):
     monkeypatch.setattr(sys, "argv", argv.split())
     assert this_program().startswith(f"{expected} (process ")
+
+
+def test_the_program_is_described_once_for_each_process(monkeypatch):
+    monkeypatch.setattr("sys.argv", ["described-once.py"])
+    monkeypatch.setattr("socket.gethostname", gethostname := Mock(return_value="web-1"))
+    assert this_program() == this_program()
+    assert gethostname.call_count == 1
+    monkeypatch.setattr("os.getpid", lambda: 4711)
+    assert this_program() == "described-once.py (process 4711) on web-1"

@@ -12,6 +12,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -219,12 +220,18 @@ MAX_PROGRAM_BYTES: Final = 200
 
 def this_program() -> str:
     """For example "manage.py runserver (process 4711) on web-1". Other arguments may be secrets."""
-    path = Path(sys.argv[0] if sys.argv else "")
+    return _describe_program(tuple(sys.argv[:3]), os.getpid(), apps.apps_ready)
+
+
+@lru_cache(maxsize=1)
+def _describe_program(arguments: tuple[str, ...], pid: int, knows_commands: bool) -> str:
+    """This is cached, because every transaction and every applied batch names its program when it takes a lock."""
+    path = Path(arguments[0] if arguments else "")
     words = [path.parent.name if path.name == "__main__.py" else path.name or "python"]
-    if apps.apps_ready and (command := "".join(sys.argv[1:2])) in get_commands():
-        subcommand = sys.argv[2:3] if command == "raft" else []
+    if knows_commands and (command := "".join(arguments[1:2])) in get_commands():
+        subcommand = arguments[2:3] if command == "raft" else []
         words += [command, *(word for word in subcommand if not word.startswith("-"))]
-    return f"{' '.join(words)[:100]} (process {os.getpid()}) on {socket.gethostname()[:60]}"
+    return f"{' '.join(words)[:100]} (process {pid}) on {socket.gethostname()[:60]}"
 
 
 def program_of(body: bytes) -> str:
