@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from math import inf
 
 from raftlog.aliases import is_second_alias
 from raftlog.client import effects, propose
 from raftlog.client.exceptions import (
     DatabaseLocked,
     DatabaseMissing,
+    ReadNotConfirmed,
     TransactionNotProposed,
     TransactionOutcomeUnknown,
     TransactionTooLarge,
@@ -25,15 +27,17 @@ from raftlog.conf import load_settings
 from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
 from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
-from raftlog.runtime import forks
+from raftlog.runtime import clock, forks
 from raftlog.runtime.lease_page import Lease
 from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
 from raftlog.runtime.table_marks import UPLOADS
 from raftlog.state_machine.failures import proposal_failure, refusal_of
-from raftlog.state_machine.transactions.certify import ApplyResult, decode_apply_result
-from raftlog.state_machine.transactions.write_set import WriteSet
+from raftlog.state_machine.transactions.certify import ApplyResult, ResultOnPrimary, decode_apply_result
+from raftlog.state_machine.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
+from raftlog.storage.running import has_node_died
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
+OWN_COMMIT_TIMEOUT = 1.0  # seconds
 MAX_ALLOCATING = 8  # concurrent requests for keys per process; further threads wait here
 
 
@@ -61,7 +65,9 @@ class NodeLog:
         # Seconds that a commit waits for its apply result.
         self.timeout = (settings := load_settings()).proposal_timeout
         self.node_id = settings.node_id
+        self._data_dir = settings.data_dir.absolute()
         self._write_locks = ClusterWriteLocks()
+        self._committed_at = -inf  # when a commit last returned that this host may not have applied
         self._start_over()
         forks.in_child(self._start_over)
 
@@ -73,6 +79,8 @@ class NodeLog:
             return self._send_fragment(body)
         kind = SCHEMA if write_set.is_schema else TRANSACTION
         apply_result = self._propose(kind, body, lock)
+        if write_set.flags & NEEDS_ONLY_PRIMARY:
+            self._committed_at = clock.monotonic()
         if lock is not None:
             lock.applied()
         return apply_result
@@ -151,6 +159,19 @@ class NodeLog:
             return lease.epoch
         return confirm_primary(self.timeout)
 
+    def has_node_died(self) -> bool:
+        return has_node_died(self._data_dir)
+
+    def wait_for_own_commits(self) -> None:
+        if (committed_at := self._committed_at) == -inf:
+            return
+        with forks.using_node, suppress(ReadNotConfirmed):  # such a query must also work during an outage
+            rounds = current_rounds()
+            if not rounds.is_alone() and (rounds.newest is None or rounds.newest.as_of < committed_at):
+                rounds.wait(OWN_COMMIT_TIMEOUT)
+        if self._committed_at == committed_at:
+            self._committed_at = -inf
+
     @forks.using_node
     def wake_node(self) -> None:
         if (rounds := current_rounds()).is_alone():
@@ -167,7 +188,8 @@ class NodeLog:
 def apply_result_of(outcome: Outcome) -> ApplyResult:
     """Decode an outcome. Raises TransactionNotProposed, TransactionOutcomeUnknown, WriteLockHeld."""
     if outcome.status in (APPLIED, FAILED):
-        return decode_apply_result(outcome.result)
+        apply_result = decode_apply_result(outcome.result)
+        return ResultOnPrimary(*apply_result) if outcome.is_on_primary else apply_result
     if outcome.status == UNKNOWN:
         proposal_id = propose.format_proposal_id(outcome.key) + TRANSACTION_SUFFIX
         raise TransactionOutcomeUnknown(refusal_of(outcome)[1], proposal_id)

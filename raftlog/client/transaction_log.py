@@ -25,6 +25,8 @@ class TransactionLog(Protocol):
     def commit(self, write_set: WriteSet, body: bytes, applier: Any, lock: HeldWriteLock | None) -> ApplyResult:
         """Propose an entry and return its apply result once this host's database has applied it.
 
+        With the flag NEEDS_ONLY_PRIMARY, it may return a ResultOnPrimary before that.
+
         `applier` is the calling connection's. Only a log that applies inline uses it. The entry ends `lock`,
         unless that is a schema lock.
 
@@ -82,6 +84,12 @@ class TransactionLog(Protocol):
         After 0, the caller needs a read index. Raises ReadNotConfirmed (rule: primary first).
         """
 
+    def wait_for_own_commits(self) -> None:
+        """Before a query that may be stale, wait briefly until this host has applied this process's commits."""
+
+    def has_node_died(self) -> bool:
+        """PostgreSQL: whether this host's node has ended without being asked to, and has not been started again."""
+
     def wake_node(self) -> None:
         """Without other hosts, wait until the node runs, if need be in this process. Raises ReadNotConfirmed."""
 
@@ -133,6 +141,12 @@ class InlineLog:
 
     def confirm_primary(self) -> int:
         return 0
+
+    def wait_for_own_commits(self) -> None:
+        """Each commit has been applied."""
+
+    def has_node_died(self) -> bool:
+        return False
 
     def wake_node(self) -> None:
         """There is no node."""

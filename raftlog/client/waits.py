@@ -101,6 +101,7 @@ class Wait:
     def __init__(self, event: WaitEvent | None, *subjects: str, holder: Callable[[], str] = str) -> None:
         self.event, self.id = event, next(_ids)
         self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets it
+        self.check: Callable[[], None] | None = None  # the reporter calls it every REPORT_INTERVAL
         self._subjects, self._holder = subjects, holder
         self._request = in_flight.current_request()
         self._began_at = clock.monotonic()
@@ -208,6 +209,8 @@ class Reporter:
         running, due, was_urgent = self._running, clock.monotonic() + ROUTINE_INTERVAL, False
         while self._has_news() and running is self._running:  # a greenlet continues in a forked child
             clock.sleep(REPORT_INTERVAL)
+            for check in filter(None, [each.check for each in self._waits()]):
+                check()
             is_urgent = any(each.seconds >= URGENT for each in self._waits())
             if self._has_read_feed:
                 due = min(due, self._feed_report_at)

@@ -52,6 +52,7 @@ from raftlog.runtime.component import Component, Request, requests_of
 from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.log_only import LogOnlyStateMachine
 from raftlog.runtime.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
+from raftlog.runtime.primary_progress import PrimaryProgress
 from raftlog.runtime.scrubber import Scrubber
 from raftlog.runtime.server import RaftServer
 from raftlog.runtime.threads import NodeThread
@@ -61,6 +62,12 @@ from raftlog.state_machine.apply import DatabaseStateMachine
 from raftlog.state_machine.commands.registry import registry
 from raftlog.state_machine.metadata.position import check_position
 from raftlog.state_machine.transactions.changed_tables import marks_of_transaction
+from raftlog.state_machine.transactions.write_set import (
+    CHANGES_PRIMARY,
+    HAS_NOTIFICATIONS,
+    NEEDS_ONLY_PRIMARY,
+    has_flags,
+)
 from raftlog.state_machine.validation import check_entry
 from raftlog.storage import Storage, open_storage
 from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
@@ -404,6 +411,9 @@ class Node:
         from raftlog.node.primary_probe import PrimaryProbe
         from raftlog.node.primary_review import PrimaryReview
 
+        machine.progress = PrimaryProgress(service.state)
+        service.state.proposals.needs_only_primary = partial(has_flags, NEEDS_ONLY_PRIMARY)
+        service.state.apply_pace.is_urgent = partial(has_flags, HAS_NOTIFICATIONS | CHANGES_PRIMARY)
         self._keeper = PrimaryKeeper(self.settings, service, self._peers.ask)
         runner = CommandRunner(self.settings, service, self._keeper)
         machine.on_queued = self._keeper.on_change = runner.wake

@@ -38,6 +38,7 @@ from raftlog.state_machine.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
+from raftlog.storage.running import marked_as_running
 
 logger = logging.getLogger("raftlog.node")
 
@@ -113,6 +114,10 @@ class PrimaryKeeper(Component):
         return self._state.raft.leader_id in ("", self._node_id)
 
     def _main(self, set_status: Callable[[str], None]) -> None:
+        with marked_as_running(self._settings.data_dir):
+            self._check_until_stopped(set_status)
+
+    def _check_until_stopped(self, set_status: Callable[[str], None]) -> None:
         try:
             while not self.stopping.is_set():
                 set_status("checking this host's server")
@@ -151,7 +156,6 @@ class PrimaryKeeper(Component):
         ((versions,),) = gate.connection.execute(sql.encode())
         recent = decode_recent(versions)
         self.primary = primary = recent.primary
-        self._state.apply_pace.is_eager = self.is_primary  # a prepared transaction keeps its locks until it is applied
         if primary != before:
             self.on_change()
         is_open = False

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from raftlog.consensus.entries import EntryBatch
 from raftlog.consensus.log_base import NO_TRANSFER
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, NeedsSnapshot
 from raftlog.runtime.consensus_state import ConsensusState
@@ -110,12 +111,19 @@ class StateMachineThread:
                 batch = state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
             except LogCompacted:
                 return  # a snapshot has replaced the log meanwhile, and a later round installs it
-        last_index, applied = batch.last_index, self._machine.last_applied
-        set_status(f"applying entries {first_index}-{last_index}")
+        self._apply(batch)
+
+    def _apply(self, batch: EntryBatch) -> None:
+        """Monitor: takes it."""
+        first_index, last_index, applied = batch.first_index, batch.last_index, self._machine.last_applied
+        self._set_status(f"applying entries {first_index}-{last_index}")
         # After a repair, the machine may be ahead of the log. No caller of this process waits for those entries.
-        outcomes = self._machine.apply(batch.slice(applied + 1, last_index)) if applied < last_index else []
+        outcomes = []
+        if applied < last_index:
+            outcomes = self._machine.apply(batch.slice(applied + 1, last_index))
+            last_index = max(last_index, self._machine.last_applied)  # the batch may have grown
         self._on_applied(last_index, outcomes)
-        state.applied(last_index, outcomes)
+        self._state.applied(last_index, outcomes)
         self._is_busy = last_index > first_index
 
     def _install(self) -> None:

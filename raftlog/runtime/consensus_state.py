@@ -27,6 +27,8 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from math import inf
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from raftlog.consensus.entries import KEY, client_header
 from raftlog.consensus.events import Event
 from raftlog.consensus.messages import RaftMessage
@@ -155,6 +157,7 @@ class ConsensusState(LogWriter):
             now = self._wait_for_writer(messages)
             for message in messages:
                 if isinstance(message, ports.ForwardResponse):
+                    deferred += self.proposals.resolve(message.outcomes, now, self.measures.total)
                     deferred += self.proposals.forward_answered(message, now)
                 elif isinstance(message, CoordinatorResponse):
                     deferred += self.coordinator.receive_response(message, now)
@@ -321,7 +324,9 @@ class ConsensusState(LogWriter):
             self.log_sync_work.notify()
         if self.files.advance():
             self.files_work.notify()
-        if raft.commit_index > raft.last_applied and self.applies_at() < self.apply_work.deadline:
+        # The primary's open batch ends early only for a reader (primary_progress.py).
+        done_index = raft.last_applied if self.coordinator.reads.waiting_for_apply else raft.visible_index
+        if raft.commit_index > done_index and self.applies_at() < self.apply_work.deadline:
             self.apply_work.notify()
         if ready.deadline < inf:
             self.commit_notice_at = ready.deadline
@@ -338,7 +343,11 @@ class ConsensusState(LogWriter):
         count = min(raft.applicable_index, raft.log.stable_index, self.files.index) - raft.last_applied
         if count <= 0:
             return inf
-        is_awaited = bool(self.proposals.waiters) or self.coordinator.waits_for_apply
+        is_awaited = (
+            self.proposals.wait_for_apply
+            or self.coordinator.waits_for_apply
+            or self.apply_pace.has_urgent(raft.log, raft.last_applied, raft.last_applied + count)
+        )
         return self.apply_pace.due_at(count, is_awaited=is_awaited)
 
     def _coordinate(self, now: float) -> DeferredCalls:
@@ -388,11 +397,21 @@ class ConsensusState(LogWriter):
             self.apply_pace.ended(now)
             self.raft.applied_to(index)
             self.measures.apply.passed(index, now)
-            deferred = self.proposals.resolve(outcomes, now, self.measures.total) + self.coordinator.reads.applied()
+            deferred = self.answer(index, outcomes, now) + self.coordinator.reads.applied()
             if self.coordinator.claims.open:
                 self.coordinator.claims.applied(outcome.key for outcome in outcomes)
             deferred += self.process_ready(now)
         run(deferred)
+
+    def answer(self, index: int, outcomes: list[ports.Outcome], now: float) -> DeferredCalls:
+        """Pass outcomes of the entries up to `index` to their callers, here and on followers. Monitor: held."""
+        proposals = self.proposals
+        if self.raft.leader_epoch:
+            outcomes = [
+                replace(outcome, is_on_primary=True) for outcome in outcomes if proposals.is_awaited(outcome.key)
+            ]
+        responses = proposals.responses.take_due(index, outcomes)
+        return self._route(*responses) + proposals.resolve(outcomes, now, self.measures.total)
 
     def files_applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
         """Like applied(), for the FILE entries up to `index`. The database may now follow. Monitor: takes it."""

@@ -25,6 +25,37 @@ from raftlog.exceptions import DatabaseReplaced
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.lease_page import Lease
 
+# Outcomes of proposals
+
+APPLIED: Final = 0  # result: the command's encoded return value
+FAILED: Final = 1  # result: msgpack (type name, text). The command raised the same exception on every node
+REFUSED: Final = 2  # the session is unknown or has expired: not applied now
+NOT_PROPOSED: Final = 3  # not applied, now or later. result: msgpack (class name of an exception, text)
+UNKNOWN: Final = 4  # no answer in time: it may be applied, now or later
+
+
+class Outcome(msgspec.Struct, array_like=True, frozen=True):
+    """How a proposal ended. `key` is `payload[KEY]`. `index` is 0 if it has none."""
+
+    key: bytes
+    status: int
+    index: int
+    result: bytes
+    # Whether PostgreSQL's primary is known to have applied the entry (rule: primary first).
+    is_on_primary: bool = False
+
+
+def not_proposed(key: bytes, error: type[Exception], text: str) -> Outcome:
+    """Return an outcome for a proposal that was not and never will be applied. The caller raises `error`."""
+    return Outcome(key, NOT_PROPOSED, 0, msgspec.msgpack.encode((error.__name__, text)))
+
+
+# Called with the outcomes of some proposals of one caller.
+Done = Callable[[list[Outcome]], None]
+# For propose(): the payloads, the seconds that they may wait, and the function that gets their outcomes.
+Proposal = tuple[list[bytes], float, Done]
+
+
 # Peer messages that are not part of Raft: forwarding proposals to the leader
 
 
@@ -46,37 +77,11 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     keys: list[bytes] = []  # msgspec copies it
     # The error message for the callers, if the reason is "unsupported", "leader_busy" or "locked".
     text: str = ""
+    # If the leader has waited for them (pending_responses.py).
+    outcomes: list[Outcome] = []
 
 
 PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | CoordinatorRequest | CoordinatorResponse
-
-# Outcomes of proposals
-
-APPLIED: Final = 0  # result: the command's encoded return value
-FAILED: Final = 1  # result: msgpack (type name, text). The command raised the same exception on every node
-REFUSED: Final = 2  # the session is unknown or has expired: not applied now
-NOT_PROPOSED: Final = 3  # not applied, now or later. result: msgpack (class name of an exception, text)
-UNKNOWN: Final = 4  # no answer in time: it may be applied, now or later
-
-
-class Outcome(msgspec.Struct, array_like=True, frozen=True):
-    """How a proposal ended. `key` is `payload[KEY]`. `index` is 0 if it has none."""
-
-    key: bytes
-    status: int
-    index: int
-    result: bytes
-
-
-def not_proposed(key: bytes, error: type[Exception], text: str) -> Outcome:
-    """Return an outcome for a proposal that was not and never will be applied. The caller raises `error`."""
-    return Outcome(key, NOT_PROPOSED, 0, msgspec.msgpack.encode((error.__name__, text)))
-
-
-# Called with the outcomes of some proposals of one caller.
-Done = Callable[[list[Outcome]], None]
-# For propose(): the payloads, the seconds that they may wait, and the function that gets their outcomes.
-Proposal = tuple[list[bytes], float, Done]
 
 
 class StateMachine(Protocol):
@@ -94,6 +99,7 @@ class StateMachine(Protocol):
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         """Apply all entries of `batch` (which starts at last_applied + 1) in order, exactly once.
 
+        It may also apply later entries from ApplyProgress.next_entries().
         Returns an outcome for each client entry. Blocks and retries while the database is unavailable.
         Raises ApplyStopped if this node cannot apply an entry: then it has applied nothing from that entry on.
         """
@@ -102,6 +108,17 @@ class StateMachine(Protocol):
         """Give up waiting for an unavailable database. A blocked apply() then raises ApplyStopped."""
 
     def close(self) -> None: ...
+
+
+class ApplyProgress:
+    """What a state machine on PostgreSQL reports and asks during apply(). Called by its thread, outside the monitor."""
+
+    def note_visible(self, index: int, outcomes: list[Outcome], epoch: int) -> None:
+        """Queries see the rows up to `index`, and the callers of `outcomes` may be answered. See Raft.note_visible."""
+
+    def next_entries(self, index: int) -> EntryBatch | None:
+        """Wait for entries after `index` that may join the open batch. None: its metadata is due."""
+        return None
 
 
 class MaintenanceHooks:

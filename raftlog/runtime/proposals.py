@@ -4,7 +4,8 @@ This node *places* a proposal by appending it, if it is the leader, or by forwar
 proposal again whenever the leader or term changes, the connection is lost, or the leader rejects it. This is safe
 because each entry carries its session and sequence number (rule: applied once).
 
-A proposal completes when *this* node has applied it, so that the caller can read its own write. Otherwise it fails at
+A proposal completes when *this* node has applied it, so that the caller can read its own write. On PostgreSQL, the
+leader may send the outcome of a transaction before that (rule: primary first). Otherwise a proposal fails at
 its deadline: as "unknown" if any placement may have put it in a log, or else as "not proposed". The deadline does not
 apply to a committed proposal that is only waiting to be applied here, because a migration can take hours.
 
@@ -36,6 +37,7 @@ from raftlog.exceptions import (
 from raftlog.runtime.deferred import DeferredCalls
 from raftlog.runtime.known_commands import KnownCommands
 from raftlog.runtime.measures import Histogram
+from raftlog.runtime.pending_responses import PendingResponses
 from raftlog.runtime.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload is sent on its own
@@ -89,9 +91,22 @@ class Proposals:
         self.refused: DeferredCalls = []
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
         self.keeps_committed = False
+        # Whether the caller of a payload needs only the primary to apply it. node/node.py sets it once, on PostgreSQL.
+        self.needs_only_primary: Callable[[bytes], bool] = lambda payload: False
+        self.responses = PendingResponses()
 
     def __len__(self) -> int:
         return len(self.waiters)
+
+    @property
+    def wait_for_apply(self) -> bool:
+        """Whether a caller waits for this node to apply an entry, and not for the leader to send its outcome."""
+        if not self._raft.leader_epoch:
+            return bool(self.waiters)
+        return any(waiter.position[0] for waiter in self.waiters.values())
+
+    def is_awaited(self, key: bytes) -> bool:
+        return key in self.waiters or key in self.responses
 
     # From callers
 
@@ -137,6 +152,7 @@ class Proposals:
 
         `malformed` has the reason for each of them that is not well-formed, by key.
         Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
+        It also does if the response waits for the outcomes.
         """
         if unsupported := malformed or self._unsupported(message.payloads):
             text = next(iter(unsupported.values()))
@@ -144,7 +160,13 @@ class Proposals:
         passing, held_back = self._partition(message.payloads)
         if held_back and not self._locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
-        response = self._append_forwarded(message.sender, message.request_id, passing, now)
+        sends_outcomes = bool(self._raft.leader_epoch) and all(map(self.needs_only_primary, message.payloads))
+        response = self._append_forwarded(
+            message.sender, message.request_id, passing, now, expects_commit=not sends_outcomes
+        )
+        if sends_outcomes and response.first_index and not held_back:
+            self.responses.add(response, [payload[KEY] for payload in passing])
+            return None
         if not held_back or response.reason:
             return response
         self._locks.hold(held_back, message.sender, message.request_id, now)
@@ -168,7 +190,9 @@ class Proposals:
         held_back = [payload for payload in payloads if self._locks.holds_back(payload)]
         return [payload for payload in payloads if not self._locks.holds_back(payload)], held_back
 
-    def _append_forwarded(self, peer: str, request_id: int, payloads: list[bytes], now: float) -> ForwardResponse:
+    def _append_forwarded(
+        self, peer: str, request_id: int, payloads: list[bytes], now: float, *, expects_commit: bool = True
+    ) -> ForwardResponse:
         raft = self._raft
         first_index, reason, text = 0, "", ""
         if self._unsupported(payloads):  # a voter was added while they were held back, so reject them on the retry
@@ -176,7 +200,8 @@ class Proposals:
         try:
             if payloads:
                 first_index = raft.propose(payloads, self._log_time(now), now).index
-                raft.expect_commit(peer, first_index + len(payloads) - 1)
+                if expects_commit:
+                    raft.expect_commit(peer, first_index + len(payloads) - 1)
                 self._appended(payloads)
         except NotLeader:
             reason = "not_leader"
@@ -256,10 +281,21 @@ class Proposals:
         raft, waiter = self._raft, self.waiters.get(key)
         if waiter is None or raft.lacks_database:
             return False
-        index, term = waiter.position
+        index, term = waiter.position if waiter.position[0] else self._find_committed(key)
         return raft.last_applied < index <= min(raft.commit_index, raft.log.stable_index) and (
             raft.log.term_at(index) == term
         )
+
+    def _find_committed(self, key: bytes) -> tuple[int, int]:
+        """Return the position of a proposal, which the leader has not told if its response waits for the outcome."""
+        raft = self._raft
+        index = raft.last_applied
+        while index < raft.commit_index and (batch := raft.log.slice(index + 1, raft.commit_index, MAX_FORWARD_BYTES)):
+            for payload in batch.payloads:
+                index += 1
+                if payload[0] == TRANSACTION and payload[KEY] == key:
+                    return index, raft.log.term_at(index)
+        return 0, 0
 
     def _note_appended(self, keys: Iterable[bytes], first_index: int, term: int) -> None:
         for index, key in enumerate(keys, first_index):
@@ -285,6 +321,7 @@ class Proposals:
             self._unplace(keys)  # not sent, or not answered: these are not placed, even if the leader is the same
         self.to_forward.clear()
         self._forwarded.clear()
+        self.responses.clear()
         self._unplaced.clear()
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 

@@ -26,9 +26,7 @@ from django.db import IntegrityError, connections
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import (
-    EntryBatch,
-)
+from raftlog.consensus.entries import TRANSACTION, EntryBatch
 from raftlog.exceptions import (
     ApplyStopped,
     DatabaseReplaced,
@@ -38,7 +36,7 @@ from raftlog.exceptions import (
 )
 from raftlog.log_fields import log_fields
 from raftlog.redaction import error_without_values
-from raftlog.runtime.ports import Outcome
+from raftlog.runtime.ports import ApplyProgress, Outcome
 from raftlog.state_machine.batch import Run, after_commit
 from raftlog.state_machine.commands.context import is_applying
 from raftlog.state_machine.commands.registry import Registry, registry
@@ -60,6 +58,10 @@ logger = logging.getLogger("raftlog.apply")
 FIRST_RETRY: Final = 0.05  # seconds before retrying an unavailable database; doubles up to LAST_RETRY
 LAST_RETRY: Final = 2.0
 GUARDED_BATCHES: Final = 8  # the number of batches that start in guarded mode after a failure
+
+
+def _has_only_transactions(batch: EntryBatch) -> bool:
+    return all(payload[0] == TRANSACTION for payload in batch.payloads)
 
 
 class DatabaseStateMachine:
@@ -88,6 +90,8 @@ class DatabaseStateMachine:
         # Called with each statement that should run in the background. The node sets it once, before apply starts.
         self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
         self.on_queued: Callable[[], None] = lambda: None  # likewise, called after commands were queued
+        self.progress = ApplyProgress()  # likewise
+        self._primary_epoch = 0  # in which this host is PostgreSQL's primary, as `progress` was last told, or 0
         # Work that needs the database to itself and changes no rows. Any thread may append some.
         self.chores: deque[Callable[[], None]] = deque()
         self._commands = commands
@@ -240,6 +244,9 @@ class DatabaseStateMachine:
         except RetryBatch:
             self._committing = None  # PostgreSQL gets the statements of a batch together with its commit
             raise
+        except Held:
+            self._stop_being_primary(database)
+            raise
         except DjangoDatabaseError as error:
             if is_deadlock(error):  # with an application's transaction, which can now continue
                 self._committing = None
@@ -261,6 +268,9 @@ class DatabaseStateMachine:
         """Record `rejection` as the result of the one entry in `batch`."""
         try:
             return self._transact(database, batch, Mode.ALONE, rejection)
+        except Held:
+            self._stop_being_primary(database)
+            raise
         except IntegrityError as error:
             raise ApplyStopped(
                 f"raftlog's own tables refused entries from {batch.first_index} on: {error}. {REBUILD_ADVICE}"
@@ -269,12 +279,41 @@ class DatabaseStateMachine:
     def _transact(self, database: ApplyConnection, batch: EntryBatch, mode: Mode, rejection: Rejection | None) -> Run:
         with database.transaction(mode, batch.payloads) as cursor:
             run = Run(cursor, self._applied, mode)
-            Dispatcher(database, run, self._commands, self.watch, rejection).run_entries(batch)
+            dispatcher = Dispatcher(database, run, self._commands, self.watch, rejection)
+            dispatcher.run_entries(batch)
+            if self._primary_epoch and _has_only_transactions(batch):
+                self._extend(database, run, dispatcher)
+            run.primary_epoch = database.transactions.primary_epoch()
             database.end(mode)
             run.write(cursor, database.transactions.close_versions(run.applied.index), self.feed)
             run.hooks, run.unhashed = database.take_hooks(), database.transactions.take_unhashed()
             self._committing = run
         return run
+
+    # On PostgreSQL's primary (rule: primary first)
+
+    def _extend(self, database: ApplyConnection, run: Run, dispatcher: Dispatcher) -> None:
+        """Answer the transactions that the server has committed, and add later ones until the metadata is due."""
+        answered = 0
+        while run.cut is None and database.transactions.may_commit_later():
+            self.progress.note_visible(run.applied.index, run.outcomes[answered:], self._primary_epoch)
+            answered = len(run.outcomes)
+            batch = self.progress.next_entries(run.applied.index)
+            if batch is None or not _has_only_transactions(batch):
+                return
+            dispatcher.run_entries(batch)
+
+    def _stop_being_primary(self, database: ApplyConnection) -> None:
+        """The other hosts must apply a held entry before this one, and no transaction may miss what they then show."""
+        if self._primary_epoch:
+            with database.connection.wrap_database_errors:
+                database.transactions.close_gate()
+            self._note_epoch(0)
+
+    def _note_epoch(self, epoch: int) -> None:
+        if epoch or self._primary_epoch:
+            self._primary_epoch = epoch
+            self.progress.note_visible(self.last_applied, [], epoch)
 
     # After the commit
 
@@ -284,6 +323,7 @@ class DatabaseStateMachine:
         self.session_count = run.session_count or self.session_count
         self._applied = run.applied
         self.watch.history.extend(run.links, run.applied.index)
+        self._note_epoch(run.primary_epoch)
         if run.unhashed:
             self.watch.note_unhashed(run.unhashed)
         if not self.healthy:
@@ -379,7 +419,7 @@ class DatabaseStateMachine:
 
     def _start_over(self) -> None:
         """Discard the old database's position and load that of its replacement."""
-        self._committing = None
+        self._committing, self._primary_epoch = None, 0
         self._applied, diverged = self._load()
         self._is_divergence_saved = bool(diverged)
         self.watch.start_over(History(self._applied.index, self._applied.fingerprint), diverged)

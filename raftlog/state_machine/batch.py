@@ -52,6 +52,7 @@ class Run:
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode) -> None:
         self.mode, self.cursor = mode, cursor
+        self.primary_epoch = 0  # in which this host is PostgreSQL's primary after the entries, or 0
         self.has_queued = False  # whether an entry has queued a command
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged

@@ -73,6 +73,17 @@ class TransactionPort:
         """Return and clear the result of the queued command whose changes the last entry has applied."""
         return None
 
+    def primary_epoch(self) -> int:
+        """PostgreSQL: return the epoch in which this host is the primary after the entries so far, or 0."""
+        return 0
+
+    def may_commit_later(self) -> bool:
+        """PostgreSQL: whether queries already see the effects of the entries so far, and none waits for the commit."""
+        return False
+
+    def close_gate(self) -> None:
+        """PostgreSQL: end this primary's transactions, and admit no more. Called between apply transactions."""
+
     def end_short_transactions(self) -> None:
         """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
 

@@ -8,11 +8,13 @@ import json
 import select
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
+from raftlog.runtime.apply_pace import WITHOUT_CALLERS
 from raftlog.testing.processes import ending_with_caller
 from tests.hosts import TIMEOUT
 from tests.processes.commit_steps import AFTER_COMMIT_PREPARED, AFTER_PROPOSAL, STEPS, Stop
@@ -209,6 +211,49 @@ def test_a_process_is_killed_during_a_commit(cluster, way, place, victim, step):
         assert count == 1, "its entry was committed"
     elif victim == "application":
         assert count == 0
+
+
+def test_no_follower_shows_a_committed_row_before_the_primary(cluster):
+    primary, follower, other = roles(cluster)
+    application, name = cluster.applications[follower], next(_names)
+    with Stop(primary, AFTER_PROPOSAL) as stop:
+        application.send(*statements_of("atomic", name))
+        wait_until(stop.is_reached, "the entry is committed", timeout=30)
+        index = primary.status(timeout=TIMEOUT)["commit_index"]
+        for host in (follower, other):
+            wait_until(lambda host=host: host.status(timeout=TIMEOUT)["commit_index"] >= index, timeout=30)
+        time.sleep(3 * WITHOUT_CALLERS)
+        assert [query(host, f"SELECT id FROM bank_account WHERE name = '{name}'") for host in cluster] == [[]] * 3
+    assert "error" not in application.response()
+    assert cluster.applications[other].run(f"SELECT name FROM bank_account WHERE name = '{name}'") == [[name]]
+
+
+def test_a_commit_does_not_wait_for_its_own_host_to_apply_it(cluster):
+    _, follower, _ = roles(cluster)
+    application = cluster.applications[follower]
+    with follower.server.connect(DATABASE) as connection, connection.transaction():
+        connection.execute("LOCK bank_account IN SHARE MODE")  # the node would have to terminate this session
+        names = [application.write(), application.write()]
+        connection.execute("SELECT 1")
+    assert application.run(f"SELECT count(*) FROM bank_account WHERE name IN {tuple(names)}") == [[2]]
+
+
+@LONG
+@pytest.mark.parametrize("state", ["open", "prepared"])
+def test_a_transaction_releases_its_locks_when_the_node_of_its_host_dies(cluster, state):
+    primary, follower, other = roles(cluster)
+    application = cluster.applications[follower]
+    application.run("BEGIN", COUNT)
+    with Stop(follower, STEPS[1]) as stop:
+        if state == "prepared":
+            application.send("COMMIT")
+            wait_until(stop.is_reached, "it is prepared", timeout=30)
+        follower.kill()
+        wait_until(lambda: is_unlocked(primary), "its locks are released before PROPOSAL_TIMEOUT", timeout=4)
+    cluster.restart_stopped()
+    response = application.response() if state == "prepared" else application.ask(COUNT)
+    assert_truthful(response, False, application)
+    recover(cluster, other)
 
 
 @pytest.mark.parametrize("place", [pytest.param("primary", marks=LONG), "follower"])

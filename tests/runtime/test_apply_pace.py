@@ -6,6 +6,7 @@ import pytest
 
 from raftlog.runtime import apply_pace, clock
 from raftlog.runtime.apply_pace import NOW, WITHOUT_CALLERS, ApplyPace
+from tests.consensus.cluster import cluster_of
 from tests.runtime.cluster import Cluster, RecordingMachine
 
 ENDED = 100.0
@@ -101,3 +102,12 @@ def test_entries_are_due_at_once_while_the_change_feed_is_read():
     assert followed.due_at(1, is_awaited=False) == NOW
     followed.ended(ENDED + 2)
     assert followed.due_at(1, is_awaited=False) == ENDED + 2 + WITHOUT_CALLERS
+
+
+def test_an_urgent_entry_counts_until_it_is_applied():
+    cluster = cluster_of("a")
+    index = cluster.propose("a", "plain", "urgent", "plain").index
+    pace, log = ApplyPace(), cluster.leader.log
+    pace.is_urgent = lambda payload: b"urgent" in payload
+    found = [pace.has_urgent(log, index + after, index + up_to) for after, up_to in ((-1, 0), (-1, 1), (0, 2), (1, 2))]
+    assert found == [False, True, True, False]

@@ -23,10 +23,11 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends import large_statements
 from raftlog.backends.conditions import Equal, analyse
-from raftlog.backends.postgresql import stored_code, upkeep
+from raftlog.backends.postgresql import single_write, stored_code, upkeep
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS, NOT_CAPTURING
+from raftlog.backends.postgresql.combined import send_between
 from raftlog.backends.postgresql.read_only import read_only_block, send_read_only
 from raftlog.backends.postgresql.read_tables import marks_of_query
 from raftlog.backends.postgresql.schema import roles
@@ -48,11 +49,13 @@ from raftlog.backends.postgresql.transaction import RUN_DEFERRED, Transaction
 from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client.exceptions import NotReplicable
+from raftlog.runtime import staleness
 from raftlog.state_machine.transactions.table_schema import UNLOGGED_SQL
 from raftlog.state_machine.transactions.write_set import Replay, Statement
 
 # Gives the application's cursor a result without rows, for a statement that raftlog has run in another form.
 _NO_RESULT: Final = "SET LOCAL raftlog.rows_left = ''"
+_END_LIMIT: Final = ("RELEASE raftlog_large", _NO_RESULT)
 CLOSED: Final = "the connection is closed"  # the same message as psycopg's
 _MODES: Final = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
 # How long a large statement waits for its tables, in ms. It gives up before PostgreSQL would look for a deadlock,
@@ -93,13 +96,26 @@ class Call(NamedTuple):
     cursor: Any  # the application's
     send: Callable[[str, Any], object]  # runs SQL on that cursor, bypassing the interceptor
     is_many: bool = False  # executemany(): only `send` has the parameters
+    is_part: bool = False  # of a string of several statements, whose `send` collects each result
+
+    @property
+    def can_share_message(self) -> bool:
+        """Whether raftlog may add statements of its own (combined.py)."""
+        return isinstance(self.cursor, psycopg.ClientCursor) and not (self.is_many or self.is_part)
 
 
 class StatementInterceptor(Transaction):
     """Every statement of an application's connection passes through here. See also apply_port.ApplyingInterceptor."""
 
     def execute(
-        self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object], *, is_many: bool = False
+        self,
+        query: Any,
+        parameters: Any,
+        cursor: Any,
+        send: Callable[[str, Any], object],
+        *,
+        is_many: bool = False,
+        is_part: bool = False,
     ) -> None:
         sql = self._text(query)
         info = describe(sql)
@@ -111,7 +127,7 @@ class StatementInterceptor(Transaction):
             if self.connection.closed:  # this cursor is older than that
                 self.raise_if_dead()
                 raise psycopg.OperationalError(CLOSED)
-            self._handle(Call(sql, parameters, info, cursor, send, is_many))
+            self._handle(Call(sql, parameters, info, cursor, send, is_many, is_part))
             if self.session_effects:  # the transaction is still open, and the application relies on them from now on
                 self.session.assume(self.session_effects & OUTLASTS_ROLLBACK)
             if info.word in upkeep.WORDS:
@@ -150,7 +166,7 @@ class StatementInterceptor(Transaction):
             ) is not None:
                 self._run_outside(session, call)
             case _:
-                self.alone(partial(self._inside, call))
+                self.alone(partial(self._run_alone, call))
 
     def _merged(self, sql: str, parameters: Any) -> str:
         """Return the SQL with its parameters interpolated."""
@@ -251,6 +267,8 @@ class StatementInterceptor(Transaction):
             return None
         if info.sets_context and info.calls == {"set_config"}:  # Django's first statement needs no leader
             return self.local
+        if staleness.allowed(0.0) and not info.words.isdisjoint(("from", "table")):
+            self.log.wait_for_own_commits()
         self.wait_until_fresh(partial(marks_of_query, self.local, info))
         self.local.refresh_schema(0.0 if info.calls else CATALOG_AGE)
         schema = self.local.schema
@@ -289,6 +307,35 @@ class StatementInterceptor(Transaction):
             session.note_state()
         if info.word == "DISCARD":
             self.router.discard_elsewhere(session, info.words)
+
+    def _run_alone(self, call: Call) -> None:
+        """Run a statement in the transaction of its own that alone() commits."""
+        if not self._run_as_single_write(call):
+            self._inside(call)
+        if call.info.kind is StatementKind.WRITE:
+            single_write.note_result(call.sql, has_changes=self.session.capture.has_changes)
+
+    def _run_as_single_write(self, call: Call) -> bool:
+        """Returns False if the statement has had no effect, and no transaction is open (rule: single writes)."""
+        if not (call.can_share_message and self.router.can_resume):
+            return False
+        if not single_write.is_candidate(call.info, call.sql, call.parameters):
+            return False
+        schema = self.router.last.schema
+        try:
+            if not (single_write.runs_no_code(call.info, schema) and self.open_for_single_write()):
+                return False
+        except psycopg.OperationalError:  # the session was lost while it was idle
+            self.router.release()
+            return False
+        has_run = single_write.run(
+            self, call.cursor, call.send, call.sql, call.parameters, may_be_large=self._may_be_large(call)
+        )
+        # A large transaction is prepared only after its fragments, but an INSERT would use up a sequence's values.
+        if has_run and (self.session.capture.is_small or call.info.word == "INSERT"):
+            return True
+        self.rollback()
+        return False
 
     # Inside a transaction
 
@@ -351,6 +398,8 @@ class StatementInterceptor(Transaction):
         self.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
         self.sets_context |= info.sets_context and not info.is_local
         self._note_effects(info.effects)
+        if info.kind is StatementKind.SCHEMA or info.word == "TRUNCATE" or "setval" in info.calls:
+            self.update_base()
         if info.kind is StatementKind.SESSION:  # a query of the catalog would fix the transaction's snapshot
             return False
         schema, writes = self.session.schema, info.kind is not StatementKind.READ or info.needs_primary
@@ -383,7 +432,7 @@ class StatementInterceptor(Transaction):
             queries.append(cursor._query)
 
         def run(part: str) -> None:
-            self.execute(part, None, cursor, send, is_many=call.is_many)
+            self.execute(part, None, cursor, send, is_many=call.is_many, is_part=True)
             counts.append(cursor._rowcount)
 
         parts = describe(self._merged(call.sql, call.parameters)).parts
@@ -424,6 +473,7 @@ class StatementInterceptor(Transaction):
         if Effect.RUNS_ANY_SQL in self.session_effects and call.parameters:  # one of them may be that SQL
             self._note_effects(describe(self._merged(call.sql, call.parameters)).effects)
         self.may_write = self.ran_code = True
+        self.update_base()
         if isinstance(call.cursor, psycopg.ServerCursor) or call.info.word == "DECLARE":  # it runs as rows are fetched
             self._send_call(self.session, call)
             return
@@ -566,19 +616,46 @@ class StatementInterceptor(Transaction):
         # Once raftlog has released a savepoint, rolling back an outer one wakes no session that waits for its rows.
         if any(name for name, _ in self.listens) and self._is_planned_small(call):
             return False
-        self.execute_internally(f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}")
         try:
-            with stored_code.in_savepoint(self.session, "raftlog_large"):
-                self._send_call(self.session, call)
+            self._send_limited(call)
             return True
         except psycopg.Error as error:
             if error.sqlstate != MANY_ROWS:
                 raise
-            self.execute_internally("ROLLBACK TO raftlog_large")
-        finally:
-            if self.session.status is TransactionStatus.INTRANS:
-                self.execute_internally(f"RELEASE raftlog_large; {_NO_RESULT}")
+        self.execute_internally("; ".join(["ROLLBACK TO raftlog_large", *_END_LIMIT]))
         return not (self.altered and self.altered.has_computed) and self._replay_large(call)
+
+    def _send_limited(self, call: Call) -> None:
+        """Run a statement in a savepoint, which remains if the error is MANY_ROWS."""
+        session = self.session
+        limit = f"SAVEPOINT raftlog_large; SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}"
+        if call.can_share_message and not call.info.is_rewritten:
+            call.cursor.use_session(session)
+            try:
+                send_between(call.cursor, call.send, limit, call.sql, call.parameters, _END_LIMIT)
+            except psycopg.Error as error:
+                self._end_failed_message(call, error)
+            return
+        session.run(limit)
+        try:
+            with stored_code.in_savepoint(session, "raftlog_large"):
+                self._send_call(session, call)
+        finally:
+            if session.status is TransactionStatus.INTRANS:
+                session.run("; ".join(_END_LIMIT))
+
+    def _end_failed_message(self, call: Call, error: psycopg.Error) -> None:
+        """Fail as the statement would have failed on its own."""
+        if error.diag.statement_position is not None:  # the error quotes the whole message
+            with suppress(errors.InvalidSavepointSpecification):  # nothing runs after a syntax error
+                self.session.run("ROLLBACK TO raftlog_large; RELEASE raftlog_large")
+            self._send_call(self.session, call)
+            return
+        if error.sqlstate == NOT_CAPTURING:
+            raise NotReplicable(str(error.diag.message_primary)) from None
+        with suppress(errors.InvalidSavepointSpecification), stored_code.in_savepoint(self.session, "raftlog_large"):
+            raise error
+        raise error  # a cancellation has arrived outside the savepoint
 
     def _is_planned_small(self, call: Call) -> bool:
         """Without statistics, the planner expects a condition to select one row in 200."""

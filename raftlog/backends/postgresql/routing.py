@@ -205,7 +205,8 @@ class Router:
         if self.log.is_inline:  # a test database
             return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0, 0)}; {begin}")[0][0])
         self._is_cancelled = False
-        primary, index = _primaries.get(self.local.database), self._read_index()
+        primary = _primaries.get(self.local.database)
+        index = 0 if self._has_everything(primary) else self._read_index()
         deadline, reason = clock.monotonic() + self.log.timeout, "the cluster has no primary"
         while True:
             if primary is not None:
@@ -235,8 +236,30 @@ class Router:
         enter = session.discarding_sequences(primary.epoch) + _ENTER.format(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
         begun = Begun(session, primary.epoch, *session.run(f"{enter}; {begin}; {lock}")[0][0])
-        session.epoch = primary.epoch
+        session.epoch, session.can_prepare = primary.epoch, begun.can_prepare
         return begun
+
+    @forks.using_node
+    def resume(self) -> Begun | None:
+        """Choose the session of the latest transaction for a single write, which carries its own BEGIN.
+
+        Returns None unless that is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
+        """
+        session = self.last
+        if not self._has_everything(self._primary) or session.has_ended():
+            return None
+        session.connection.watch = self._watch
+        self.use(session)
+        return Begun(session, session.epoch, 0, session.schema.version, can_prepare=True)
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether the session of the latest transaction knows the epoch and the schema, and can prepare another."""
+        session = self.last
+        if self._primary is None or session.epoch != self._primary.epoch or session.schema.version == -1:
+            return False
+        is_current = session.address == self._address_of(self._primary) and not session.connection.closed
+        return is_current and session.can_prepare and not (session.is_pinned or session.has_temporary)
 
     def _close_if_terminated(self, error: Exception) -> None:
         """pg_terminate_backend() with the process ID that the application knows must end its whole connection."""
@@ -295,8 +318,18 @@ class Router:
         self.confirmed_at = asked_at
         return index
 
+    def _has_everything(self, primary: Primary | None) -> bool:
+        """Return whether the leader confirms that no host is ahead of this primary (rule: primary first)."""
+        asked_at = clock.monotonic()
+        if primary is None or self.log.confirm_primary() != primary.epoch:
+            return False
+        self.confirmed_at = asked_at
+        return True
+
     def _confirm(self) -> None:
         """If this host was the primary, its node has ended the session before it confirms the read."""
+        if self._has_everything(self._primary):
+            return
         self._read_index()
         if self.last is not self.local and (now := self._look_up()) and now.address != self._primary.address:  # type: ignore[union-attr]
             raise PrimaryLost(f"{now.node_id} has become the primary; nothing was changed. Retry the transaction")

@@ -16,8 +16,9 @@ from typing import Any, Final
 
 import psycopg
 from psycopg import errors
-from psycopg.adapt import AdaptersMap
+from psycopg.adapt import AdaptersMap, Transformer
 from psycopg.pq import TransactionStatus
+from psycopg.pq.abc import PGresult
 from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql.capture import settings
@@ -79,6 +80,7 @@ class Session:
         self.has_objects = False  # whether it has temporary objects, prepared statements or held cursors
         self.has_unlisted_state = False  # whether a statement has ever had Effect.UNLISTED
         self.epoch = 0  # of its latest transaction
+        self.can_prepare = False  # likewise
         self.opened_at = clock.monotonic()
         self.used_at = self.opened_at  # when it last received a statement, as far as its Router knows
         self._suspended_timeout = ""  # while idle_session_timeout is switched off: the value that restores it
@@ -91,6 +93,12 @@ class Session:
         while cursor.nextset():
             found += [cursor.fetchall()] if cursor.description is not None else []
         return found
+
+    def first_row(self, result: PGresult) -> Any:
+        """Convert the result of one of raftlog's own queries that an application's cursor has sent."""
+        transformer = Transformer(self.cursor)
+        transformer.set_pgresult(result)
+        return transformer.load_row(0, tuple)
 
     @property
     def status(self) -> TransactionStatus:

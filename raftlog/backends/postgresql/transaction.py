@@ -19,12 +19,15 @@ import msgspec
 import psycopg
 from psycopg import errors, generators
 from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
 from raftlog.backends.postgresql import failover, interruption
 from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
+from raftlog.backends.postgresql.capture.stack import EMPTY
 from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.locks.node_death import NodeWatch
 from raftlog.backends.postgresql.locks.prepared import finish_prepared
 from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.routing import STATE_LOST, Begun, Router
@@ -44,19 +47,24 @@ from raftlog.client.exceptions import (
     TransactionOutcomeUnknown,
     retry_error,
 )
+from raftlog.client.propose import limits
 from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
 from raftlog.runtime import clock
 from raftlog.state_machine.commands.context import is_applying, runs_command
 from raftlog.state_machine.metadata.changes import ChangeCollector
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
 from raftlog.state_machine.transactions.fingerprint import as_sum, row_number
 from raftlog.state_machine.transactions.fragments import FRAGMENTS_EXPIRED
 from raftlog.state_machine.transactions.table_schema import TableSchema
 from raftlog.state_machine.transactions.write_set import (
     FORMAT,
+    HAS_NOTIFICATIONS,
+    HAS_REPLAYS,
+    HAS_STATEMENTS,
     INSERT,
+    NEEDS_ONLY_PRIMARY,
     UPDATE,
     Captured,
     CommandResult,
@@ -70,11 +78,11 @@ ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes 
 # Runs the deferred constraints and triggers as COMMIT would, which is without a time limit.
 RUN_DEFERRED: Final = "SET LOCAL statement_timeout = 0; SET CONSTRAINTS ALL IMMEDIATE"
 # Returns a FinalState.
-_COLLECT: Final = f"""
-{RUN_DEFERRED};
+_FINAL_STATE: Final = """
 SELECT current_setting('raftlog.capture'), sequences, counts, raftlog.schema_version(),
     current_setting('transaction_isolation'), current_setting('transaction_read_only')::boolean
 FROM raftlog.transaction_effects()"""
+_COLLECT: Final = f"{RUN_DEFERRED}; {_FINAL_STATE}"
 _PREPARE: Final = "SET LOCAL role = none; PREPARE TRANSACTION {}"
 # COMMIT runs the rest of each held cursor's query, when it is too late to capture what that writes.
 _COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
@@ -123,6 +131,17 @@ class FinalState(NamedTuple):
         return not self.isolation.startswith("read ")
 
 
+@contextmanager
+def _noting_failure(*, writes: bool) -> Iterator[None]:
+    """Wrap the beginning of a transaction."""
+    try:
+        yield
+    except ReadNotConfirmed as error:
+        failure = TransactionNotProposed(f"nothing was done: {error}") if writes else error
+        effects.note_failure(failure)
+        raise failure from error.__cause__
+
+
 class Transaction(BaseTransaction):
     """The state of the transaction on one connection. `parameters` are those with which it has connected."""
 
@@ -145,9 +164,12 @@ class Transaction(BaseTransaction):
         self._began_at = 0.0  # by the monotonic clock
         self._first_user = b""  # the session user when it began
         self._begun = Begun(self.local, 0, 0, None, can_prepare=False)
-        self._is_proposed = self._is_applied = False  # whether its entry was sent, and this host has applied it
+        self._is_proposed = self._is_applied = False  # whether its entry was sent, and has been applied
         self._activity: Wait | None = None  # tells those who wait for its locks whose they are
+        self._node_watch: NodeWatch | None = None
         self._gid = ""  # from before the commit inserts its marker or prepares it, while this connection must end it
+        self._final: FinalState | None = None  # of a single write, once its message has prepared it
+        self._has_recent_base = False  # see update_base()
         self.session: Session = self.local  # where statements run
         self.altered: Altering | None = None  # from the first schema statement on
         self.command: CommandResult | None = None  # the queued command that it runs
@@ -237,6 +259,8 @@ class Transaction(BaseTransaction):
 
         if self._is_applied:  # it must not be repeated
             return False
+        if self._node_watch is not None and self._node_watch.has_terminated:
+            return True
         age = clock.monotonic() - self._began_at
         return failover.is_failover(error, self._parameters, self.session.address, self._begun.epoch, age, has_moved)
 
@@ -246,11 +270,24 @@ class Transaction(BaseTransaction):
         if self.state is State.OPEN:
             return
         with Wait(WaitEvent.PRIMARY):
-            self._begun = begun = self._begin(modes, writes=writes)
-        self.session, self._began_at = begun.session, clock.monotonic()
-        self._first_user = self._session_user()
-        self._activity = reporter.add(Wait(None, str(self.session.pid)))
+            begun = self._begin(modes, writes=writes)
+        self._open(begun)
         self.session.see(begun.schema_version)
+
+    def open_for_single_write(self) -> bool:
+        """Like ensure_open(), but send nothing. Returns False if that is not possible (rule: single writes)."""
+        with Wait(WaitEvent.PRIMARY), _noting_failure(writes=True):
+            begun = self.router.resume()
+        if begun is not None:
+            self._open(begun)
+        return begun is not None
+
+    def _open(self, begun: Begun) -> None:
+        self._begun, self.session, self._began_at = begun, begun.session, clock.monotonic()
+        self._first_user = self._session_user()
+        self._node_watch = NodeWatch(self.log, self.session, self._parameters)
+        self._activity = reporter.add(Wait(None, str(self.session.pid)))
+        self._activity.check = self._node_watch.check
         self.state = State.OPEN
 
     def _begin(self, chosen: str, *, writes: bool) -> Begun:
@@ -261,15 +298,22 @@ class Transaction(BaseTransaction):
             modes += " READ ONLY" if self.connection.read_only else " READ WRITE"
         modes = f"{modes} {chosen}"
         try:
-            return self.router.begin(modes)
-        except ReadNotConfirmed as error:
-            failure = TransactionNotProposed(f"nothing was done: {error}") if writes else error
-            effects.note_failure(failure)
-            raise failure from error.__cause__
+            with _noting_failure(writes=writes):
+                return self.router.begin(modes)
         except (errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable):  # a new test database
             self.router.roll_back()
             self.applier.make_tables()
             return self.router.begin(modes)
+
+    def update_base(self) -> None:
+        """Call this before a statement that may move a sequence back (rule: sequences).
+
+        The other hosts follow only if no entry after the base has changed rows. The primary's apply metadata, from
+        which the base was taken, may lack the latest commits.
+        """
+        if not (self._has_recent_base or self.log.is_inline):
+            self._begun = self._begun._replace(base=max(self._begun.base, self.log.read_index()))
+            self._has_recent_base = True
 
     def _session_user(self) -> bytes:
         return self.session.connection.pgconn.parameter_status(b"session_authorization") or b""
@@ -322,7 +366,7 @@ class Transaction(BaseTransaction):
             with self.committing(), self.request():
                 if self.state is State.DEAD:
                     self._end_dead()
-                elif self.state is State.OPEN and self.session.status not in _NOTHING_TO_COMMIT and not self._gid:
+                elif self.state is State.OPEN and self._has_work_to_commit():
                     self._commit_open()
         except psycopg.Error as error:
             if error.diag.source_function == "AtPrepare_Notify":
@@ -337,6 +381,20 @@ class Transaction(BaseTransaction):
         finally:
             self._abandon()
         self.is_loss_unreported = self.router.has_lost_state
+
+    def _has_work_to_commit(self) -> bool:
+        return self._final is not None or (self.session.status not in _NOTHING_TO_COMMIT and not self._gid)
+
+    def prepare_with(self, send: Callable[[list[str]], list[PGresult]]) -> None:
+        """Have `send` append the statements that prepare a single write to its message, and return their results."""
+        self.may_write, self._gid = True, self._new_gid(can_prepare=True)
+        mark = f"SELECT raftlog.mark({quote(self._gid)}, true) WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
+        checks = RUN_DEFERRED.split("; ")
+        results = send([*checks, _FINAL_STATE, mark, *_PREPARE.format(quote(self._gid)).split("; ")])
+        self._final = FinalState(*self.session.first_row(results[len(checks)]))
+
+    def _new_gid(self, *, can_prepare: bool) -> str:
+        return f"raftlog-{self.session.pid}-{os.urandom(8).hex()}{'' if can_prepare else gate.UNPREPARED}"
 
     def _commit_open(self) -> None:
         if not (self.may_write or self.command or self.session.capture.has_changes):
@@ -353,26 +411,33 @@ class Transaction(BaseTransaction):
             raise
 
     def _commit_changes(self) -> None:
-        session, capture = self.session, self.session.capture
-        can_prepare = self._can_prepare()
-        gid = f"raftlog-{session.pid}-{os.urandom(8).hex()}{'' if can_prepare else gate.UNPREPARED}"
-        if can_prepare and capture.has_writes and capture.is_small and not (self.altered or self.may_be_read_only):
+        capture = self.session.capture
+        can_prepare = self._final is not None or self._can_prepare()
+        gid = self._gid or self._new_gid(can_prepare=can_prepare)
+        if self._final is not None:
+            final = self._final
+        elif can_prepare and capture.has_writes and capture.is_small and not (self.altered or self.may_be_read_only):
             rows = self._run_preparing(gid, f"{_COLLECT}; {self._marking(gid)}")  # the usual, one round trip
             final = FinalState(*rows[0][0])
         else:
             final = self._collect()
         capture.verify(final.top)
-        if capture.has_writes or self.command:
+        has_marker = self._final is not None and final.top != EMPTY
+        if capture.has_writes or self.command or has_marker:
             self._commit_writes(gid, final, can_prepare=can_prepare)
         elif capture.has_changes or (final.sequences and not final.is_read_only):
             self._commit_without_writes(gid if can_prepare else "", final)
         else:
-            self._commit_unchanged(gid if can_prepare and self.ran_code else "")
+            self._commit_unchanged(gid if can_prepare and self.ran_code else self._gid)
 
     def _run_preparing(self, gid: str, sql: str) -> list[list[Any]]:
         """Note the gid first, because the server may prepare the transaction although this raises."""
         self._gid = gid
         return self.session.run(sql)
+
+    def _prepare(self, gid: str) -> None:
+        if self._final is None:
+            self._run_preparing(gid, _PREPARE.format(quote(gid)))
 
     def _collect(self) -> FinalState:
         final = FinalState(*self.session.run(_COLLECT)[0][0])
@@ -390,8 +455,18 @@ class Transaction(BaseTransaction):
             if final.has_snapshot and final.schema_version is None and not self._gid:
                 raise retry_error("the schema has changed since the transaction took its snapshot")
             self.session.see(final.schema_version)
-        self._propose(self._write_set(gid, final))
-        self._await_primary()
+        write_set = self._write_set(gid, final)
+        if can_prepare and self._needs_only_primary(write_set):
+            write_set.flags |= NEEDS_ONLY_PRIMARY
+        apply_result = self._propose(write_set)
+        self._await_primary(has_committed=isinstance(apply_result, ResultOnPrimary))
+
+    def _needs_only_primary(self, write_set: WriteSet) -> bool:
+        """Return whether the commit may return before this host has applied its entry (rule: primary first)."""
+        if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS) or self.command is not None:
+            return False
+        # On a site whose reads are not confirmed, the host's other processes would miss the commit.
+        return self.session.capture.is_small and not limits().max_staleness
 
     def _commit_without_writes(self, gid: str, final: FinalState) -> None:
         """Commit a transaction that has only notified or used sequences. `gid` is "" if it cannot be prepared.
@@ -401,7 +476,7 @@ class Transaction(BaseTransaction):
         """
         write_set = self._write_set("", final)
         if gid:
-            self._run_preparing(gid, _PREPARE.format(quote(gid)))
+            self._prepare(gid)
         else:
             self._check_unprepared(final.isolation)
         try:
@@ -414,7 +489,7 @@ class Transaction(BaseTransaction):
         elif self.session.status is not TransactionStatus.IDLE:  # a test database has committed it already
             self.session.run(_COMMIT)
 
-    def _propose(self, write_set: WriteSet) -> None:
+    def _propose(self, write_set: WriteSet) -> ApplyResult:
         with self._listening(), self._in_order():
             if (apply_result := self._send(write_set)).kind is not ApplyStatus.APPLIED:
                 if apply_result.reason == ABORTED:  # raise the server's error instead, if it has ended the session
@@ -422,6 +497,7 @@ class Transaction(BaseTransaction):
                     self.session.run("")
                 raise self._refused(apply_result)
         self._is_applied = True
+        return apply_result
 
     def _can_prepare(self) -> bool:
         session = self.session
@@ -449,7 +525,7 @@ class Transaction(BaseTransaction):
     def _commit_unchanged(self, gid: str = "") -> None:
         """With a gid, prepare first: only that reveals a notification from a function, which other hosts would miss."""
         if gid:
-            self._run_preparing(gid, _PREPARE.format(quote(gid)))
+            self._prepare(gid)
             self._commit_prepared()
         else:
             self.session.run(_COMMIT)
@@ -508,15 +584,15 @@ class Transaction(BaseTransaction):
             if not self.connection.closed:
                 self.local.run(f"SELECT pg_advisory_unlock({ADVISORY_KEY})")
 
-    def _await_primary(self) -> None:
-        """The entry is applied here. Other transactions must see it too, so wait until the primary has committed."""
+    def _await_primary(self, *, has_committed: bool) -> None:
+        """Other transactions must see an entry that is applied, so wait for the primary unless it `has_committed`."""
         session = self.session
         with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # it has committed whatever happens now
             if session.status is TransactionStatus.ACTIVE:
                 results = session.connection.wait(generators.execute(session.connection.pgconn))
                 if results[-1].status != ExecStatus.COMMAND_OK:  # the node has applied the rows instead
                     session.connection.close()
-            elif session is not self.local:
+            elif session is not self.local and not has_committed:
                 self._note_session_state()  # first, because the session is given up if the primary changes meanwhile
                 session.run(gate.awaiting_end(self._gid))
         self._gid = ""

@@ -48,6 +48,10 @@ class ApplyResult(NamedTuple):
     rows: tuple[RowName, ...] = ()  # those that a conflict was about, if it is known (rule: row locks)
 
 
+class ResultOnPrimary(ApplyResult):
+    """PostgreSQL: a result that the primary's server is known to show (rule: primary first)."""
+
+
 APPLIED: Final = ApplyResult(ApplyStatus.APPLIED)
 _apply_result_decoder = msgspec.msgpack.Decoder(ApplyResult)
 

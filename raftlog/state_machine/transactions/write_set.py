@@ -18,6 +18,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
+from raftlog.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.state_machine.undecodable import DECODE_ERRORS, undecodable
 
 FORMAT: Final = 1
@@ -32,6 +33,7 @@ HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
 HAS_REPLAYS: Final = 32  # it has Replay steps
 HAS_NOTIFICATIONS: Final = 64  # it has Notifications steps
 CHANGES_PRIMARY: Final = 128  # its step is a Primary
+NEEDS_ONLY_PRIMARY: Final = 256  # its caller does not wait for its own host to apply it (rule: primary first)
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -379,6 +381,27 @@ def decode_write_set(body: bytes | memoryview) -> WriteSet:
         is_newer = _first_number(body) > FORMAT or has_new_step(fields.get("steps", b""))
         raise undecodable(f"a transaction entry of {len(body)} bytes", error, may_be_newer=is_newer) from error
     return write_set
+
+
+class _Beginning(msgspec.Struct, array_like=True):
+    """The first fields of a WriteSet."""
+
+    format: int
+    base: int
+    flags: int
+
+
+_beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
+
+
+def has_flags(flags: int, payload: bytes) -> bool:
+    """Return whether an entry is a write set with one of these flags, without decoding its rows."""
+    try:
+        return payload[0] in WRITE_SET_KINDS and bool(
+            _beginning_decoder.decode(memoryview(payload)[HEADER_BYTES:]).flags & flags
+        )
+    except DECODE_ERRORS:
+        return False
 
 
 def has_new_step(steps: Any) -> bool:

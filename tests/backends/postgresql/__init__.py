@@ -16,7 +16,7 @@ from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.schema import roles
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
 from raftlog.state_machine.transactions.fingerprint import sum_of
 from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.write_set import (
@@ -216,7 +216,8 @@ class Host(Running):
         with self.cluster.lock:
             self.cluster.entries.append(body)
             self.cluster.primary.catch_up()
-            return self.catch_up()
+            apply_result = self.catch_up()
+            return ResultOnPrimary(*apply_result) if self.cluster.primary_leads else apply_result
 
     def require_space(self, log, database):
         """These hosts have room for anything."""
@@ -229,6 +230,15 @@ class Host(Running):
 
     def read_index(self) -> int:
         return 0  # the primary never lags
+
+    def confirm_primary(self) -> int:
+        return self.cluster.epoch if self.cluster.primary_leads else 0
+
+    def wait_for_own_commits(self) -> None:
+        """commit() has applied them."""
+
+    def has_node_died(self) -> bool:
+        return False
 
     def wake_node(self) -> None:
         """Its node is always there."""
@@ -254,6 +264,7 @@ class Cluster:
         self.lock = threading.RLock()
         self.hosts = [Host(self, number, tables, **options) for number in range(count)]
         self.epoch = 0
+        self.primary_leads = True  # otherwise a transaction waits for the primary when it begins and commits
         self._survey = patch.object(roles, "survey", lambda log: self.describe_roles())
         self._survey.start()
         self.elect(self.hosts[0])

@@ -23,6 +23,7 @@ from raftlog.state_machine.transactions.write_set import (
     INSERT,
     UPDATE,
     Origin,
+    SequencePositions,
     WriteSet,
     encode_write_set,
 )
@@ -109,6 +110,33 @@ def test_a_batch_takes_one_round_trip(tmp_path, size):
             (size + 1, 1),
             (size + 2, 0),
         ]
+
+
+def test_the_inserts_and_updates_of_a_batch_take_one_statement_each(tmp_path):
+    keys = [str(number) for number in range(20)]
+    with started() as node:
+        inserts = ([(INSERT, PARENT, (key, key, "0"))] for key in keys)
+        updates = ([(UPDATE, PARENT, (key, key, "0", key, key, "1"))] for key in keys)
+        round_trips(tmp_path / "trace", lambda: node.apply(*inserts, *updates))
+        trace = (tmp_path / "trace").read_text(errors="replace")
+        assert (trace.count('"INSERT 0 20"'), trace.count('"SELECT 0"') < 5) == (1, True)
+        assert node.other.execute("SELECT sum(rank) FROM parent").fetchone() == (20,)
+
+
+@pytest.mark.parametrize("options", ["", "INCREMENT -1 MAXVALUE 9", "CYCLE"])
+def test_a_sequence_ends_up_in_the_same_place_however_its_entries_are_batched(options):
+    found = []
+    for sizes in ([1] * 6, [6], [2, 4]):
+        with started() as node:
+            node.other.execute(f"CREATE SEQUENCE counted {options}")
+            first = node.machine.last_applied
+            moves = [(8, 0), (5, first + 1), (7, 0), (2, 0), (6, 0), (4, 0)]  # only the second one may go back
+            entries = [
+                node.entry(SequencePositions([("public.counted", last, True)]), base=base) for last, base in moves
+            ]
+            apply_all(node.machine, entries, sizes)
+            found += node.other.execute("SELECT last_value FROM counted").fetchone()
+    assert found == [{"": 7, "CYCLE": 4}.get(options, 2)] * 3
 
 
 def test_a_held_snapshot_does_not_make_commits_read_the_old_versions_of_the_metadata():

@@ -363,6 +363,7 @@ def test_a_new_connection_does_not_know_the_custom_setting_of_an_earlier_one(clu
 def test_a_connection_keeps_a_triggers_settings_if_the_primary_is_lost_after_the_commit(cluster, monkeypatch):
     follower = cluster.hosts[1]
     follower.run(TRIGGER)
+    cluster.primary_leads = False
     monkeypatch.setattr(gate, "awaiting_end", lambda gid: "SELECT pg_terminate_backend(pg_backend_pid())")
     assert follower.run(ADD) == 1
     assert follower.run("SELECT n, current_setting('work_mem') FROM worded") == [(1, "777kB")]

@@ -230,6 +230,7 @@ def test_vacuum_on_a_pinned_connection_runs_on_the_primary_and_then_on_its_own_h
 def test_a_connection_that_is_lost_while_the_primary_is_behind_raises_an_operational_error(cluster, monkeypatch):
     host = cluster.primary
     router = host.interceptor.router
+    cluster.primary_leads = False
     monkeypatch.setattr(host, "read_index", lambda: 1_000_000)
     monkeypatch.setattr(router, "roll_back", router.local.connection.close)
     with pytest.raises(OperationalError, match="closed while it waited for the primary"):

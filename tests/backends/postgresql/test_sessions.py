@@ -131,6 +131,7 @@ def test_an_unlock_is_not_repeated_on_the_next_primary(cluster, follower, monkey
             cluster.elect(follower)
         return 0
 
+    cluster.primary_leads = False
     monkeypatch.setattr(follower, "read_index", read_index)
     with pytest.raises(OperationalError, match="has lost a session"):
         follower.run("SELECT pg_advisory_unlock(7)")
@@ -406,6 +407,7 @@ def test_the_process_id_may_be_noted_when_the_connection_is_created(follower, re
 @LONG
 def test_a_cancellation_ends_the_wait_for_a_primary(cluster, follower, monkeypatch):
     follower.run("SELECT 1")
+    cluster.primary_leads = False
     monkeypatch.setattr(follower, "read_index", lambda: 1_000_000)
     monkeypatch.setattr(follower, "wake_node", follower.connection.connection.cancel)
     with pytest.raises(OperationalError, match="user request"):

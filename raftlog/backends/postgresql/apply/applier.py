@@ -20,6 +20,7 @@ import psycopg
 from psycopg import errors
 
 from raftlog.backends.postgresql.apply import confinement
+from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.versions import Versions
@@ -47,6 +48,7 @@ from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import TableVersions
 from raftlog.state_machine.transactions.write_set import (
     HAS_NOTIFICATIONS,
+    NEEDS_ONLY_PRIMARY,
     Abort,
     Checksum,
     CommandResult,
@@ -103,6 +105,9 @@ _PIPELINED: Final = CANONICAL | {
     "raftlog.capture": "off",
     "row_security": "off",
     "enable_seqscan": "off",
+    "enable_hashjoin": "off",
+    "enable_mergejoin": "off",
+    "plan_cache_mode": "force_generic_plan",
     "jit": "off",
 }
 _SWAP_SETTINGS: Final = """
@@ -135,6 +140,9 @@ class TransactionApplier(BaseApplier):
         self.node_id = ""  # of the node that applies the log through this connection, if any
         self.has_rows = False  # whether this connection has itself committed the rows of the entry: a test database
         self.command_result: CommandResult | None = None  # see TransactionPort.take_command_result()
+        self.merged = MergedSteps(cursor, self.rows)  # it has steps only inside pipelined()
+        # Whether an entry since pipelined() has effects that its commit reveals, or a caller that waits for that.
+        self.needs_commit = False
         self._gate: Gate | None = None
         self._lost_epoch = 0  # the last one in which this server has lost a transaction, and so has closed its gate
         # The settings that pipelined() has replaced in the session, until end_pipelining().
@@ -158,6 +166,7 @@ class TransactionApplier(BaseApplier):
         try:
             if self._gate is None:
                 self._gate = Gate(psycopg.Connection.connect(**parameters_of(self.connection), autocommit=True))
+                self._gate.listen()
             yield self._gate
         except psycopg.Error as error:
             self.close()
@@ -173,11 +182,20 @@ class TransactionApplier(BaseApplier):
         if self._lost_epoch != origin.epoch:
             with self.gate() as gate:
                 if gate.commit(origin.gid, changes_schema=changes_schema):
-                    self.cursor.defer("DELETE FROM raftlog.markers WHERE gid = %s", [origin.gid])
+                    if self.cursor.defers:
+                        self.merged.markers.append(origin.gid)
+                    else:
+                        self.cursor.defer("DELETE FROM raftlog.markers WHERE gid = %s", [origin.gid])
                     return True
                 gate.close()  # others may have taken the locks that it had
             self._lost_epoch = origin.epoch
         return False
+
+    @property
+    def may_commit_later(self) -> bool:
+        """See TransactionPort."""
+        has_reader = self._gate is not None and self._gate.has_waiting_reader
+        return self.cursor.defers and not (self.needs_commit or has_reader)
 
     # Called by the owner of the transaction
 
@@ -194,10 +212,12 @@ class TransactionApplier(BaseApplier):
             self._replaced = self._swap_settings(_PIPELINED | {"search_path": quoted(self.schema.project_schema)})
         self.is_entered, self.path = True, self.schema.default_path
         self.notified.clear()
+        self.needs_commit = False
         try:
             with self.cursor.transaction():
                 yield
         except BaseException:
+            self.merged = MergedSteps(self.cursor, self.rows)
             with suppress(psycopg.OperationalError):  # the connection is lost
                 self.end_pipelining()
             raise
@@ -227,6 +247,7 @@ class TransactionApplier(BaseApplier):
     def use_path(self, schemas: str) -> None:
         """Use the origin's search path, because indexes and constraints may call functions by name."""
         if schemas != self.path:
+            self.merged.flush()
             self.cursor.defer(_SET_PATH, (schemas,))
             self.path = schemas
 
@@ -274,7 +295,10 @@ class _Entry:
     def run(self) -> ApplyResult:
         write_set, origin = self.write_set, self.write_set.origin
         has_rows = origin is not None and self._admit(origin)
+        if not write_set.flags & NEEDS_ONLY_PRIMARY or (origin is not None and origin.command is not None):
+            self.applier.needs_commit = True
         if not has_rows or write_set.flags & HAS_NOTIFICATIONS:
+            self.applier.needs_commit = True
             for step in write_set.steps:
                 if not has_rows or isinstance(step, Notifications):
                     self._step(step)
@@ -309,7 +333,10 @@ class _Entry:
     def _move_sequences(self, step: SequencePositions) -> None:
         may_go_back = self.versions.open().last_data <= self.write_set.base
         for position in step.positions:
-            self.cursor.defer(sequences.MOVE, [*position, may_go_back])
+            if self.cursor.defers:
+                self.applier.merged.move_sequence(*position, may_go_back)
+            else:
+                self.cursor.defer(sequences.MOVE, [*position, may_go_back])
 
     def _use_path(self, step: SearchPath) -> None:
         self.applier.use_path(step.schemas)
@@ -360,10 +387,10 @@ class _Entry:
 
     def _write_rows(self, step: Inserts | Updates | Deletes) -> None:
         table_schema = self._table(step.table)
-        writer = RowWriter(self.cursor, self.applier.rows, table_schema, may_differ=self.write_set.is_schema)
         if self.cursor.defers:  # after a failure, the batch is applied again without deferring
-            writer.write(step)
+            self.applier.merged.add(table_schema, step)
             return
+        writer = RowWriter(self.cursor, self.applier.rows, table_schema, may_differ=self.write_set.is_schema)
         try:
             check_constraints.write_rows(self.cursor, table_schema.oid, partial(writer.write, step))
         except Refused:

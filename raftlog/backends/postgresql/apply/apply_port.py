@@ -32,11 +32,18 @@ class ApplyingInterceptor(StatementInterceptor):
     """Sends the state machine's statements to this host's server as they are, and commits them there."""
 
     def execute(
-        self, query: Any, parameters: Any, cursor: Any, send: Callable[[str, Any], object], *, is_many: bool = False
+        self,
+        query: Any,
+        parameters: Any,
+        cursor: Any,
+        send: Callable[[str, Any], object],
+        *,
+        is_many: bool = False,
+        is_part: bool = False,
     ) -> None:
         sql = self._text(query)
         with self.request():
-            self._handle(Call(sql, parameters, describe(sql), cursor, send, is_many))
+            self._handle(Call(sql, parameters, describe(sql), cursor, send, is_many, is_part))
 
     def backend_pid(self) -> int:
         return int(self.connection.pgconn.backend_pid)
@@ -158,6 +165,19 @@ class ApplyPort(TransactionPort):
                     raise RetryBatch(Mode.TOGETHER)
             return interceptor.applier.apply(index, write_set, mode)
 
+    def primary_epoch(self) -> int:
+        with self._transaction.internal():
+            self._ensure_open()
+            primary = self.applier.versions.open().primary
+        return primary.epoch if primary is not None and primary.node_id == self._transaction.applier.node_id else 0
+
+    def may_commit_later(self) -> bool:
+        return self._transaction.applier.may_commit_later
+
+    def close_gate(self) -> None:
+        with self._transaction.applier.gate() as gate:
+            gate.close()
+
     def take_command_result(self) -> CommandResult | None:
         applier = self._transaction.applier
         found, applier.command_result = applier.command_result, None
@@ -171,4 +191,5 @@ class ApplyPort(TransactionPort):
 
     def close_versions(self, index: int) -> bytes:
         self._ensure_open()
+        self._transaction.applier.merged.flush()
         return super().close_versions(index)

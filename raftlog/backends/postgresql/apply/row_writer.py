@@ -19,6 +19,13 @@ from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
 from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates, row_hash
 
 
+def carries_old_rows(table: PostgreSQLTable, step: Updates | Deletes) -> bool:
+    """Return whether the step has the images that a query should find (rule: predicted results)."""
+    if len(step.old) != len(step.rows):
+        return False
+    return all(row[len(table.key)] == row_hash(old) for row, old in zip(step.rows, step.old, strict=True))
+
+
 class RowWriter:
     """Writes to one table. `may_differ` is for a schema entry, whose computed values are only adopted at its end."""
 
@@ -53,9 +60,14 @@ class RowWriter:
     def _update(self, step: Updates) -> None:
         columns, width = tuple(step.columns), self._width
         if self._is_predicted(step):
-            sql = row_sql.update_if_unchanged(self._table, columns)
-            for row, old in zip(step.rows, step.old, strict=True):
-                self._cursor.defer(sql, [*row[width + 1 :], *row[:width], record(old)], CHANGES_A_ROW)
+            rows = [
+                [*row[width + 1 :], *row[:width], record(old)] for row, old in zip(step.rows, step.old, strict=True)
+            ]
+            if len(rows) == 1:
+                self._cursor.defer(row_sql.update_if_unchanged(self._table, columns), rows[0], CHANGES_A_ROW)
+            elif rows:
+                sql = row_sql.update_all_if_unchanged(self._table, columns)
+                self._cursor.defer(sql, [*row_sql.arrays(rows), len(rows)])
             return
         found = self._find(step.rows)
         given = ([stored.address, *row[width + 1 :]] for stored, row in zip(found, step.rows, strict=True))
@@ -80,10 +92,7 @@ class RowWriter:
         self._insert(images)
 
     def _is_predicted(self, step: Updates | Deletes) -> bool:
-        """Return whether the step carries the images that _find() should return (rule: predicted results)."""
-        if not self._cursor.defers or len(step.old) != len(step.rows):
-            return False
-        return all(row[self._width] == row_hash(old) for row, old in zip(step.rows, step.old, strict=True))
+        return self._cursor.defers and carries_old_rows(self._table, step)
 
     def _find(self, rows: list[list[Any]]) -> list[StoredRow]:
         """Return a different stored row for each of `rows`. The hash tells apart those that share a deferrable key."""

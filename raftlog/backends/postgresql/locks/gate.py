@@ -17,6 +17,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 import psycopg
@@ -35,6 +36,10 @@ BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transact
 CUT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
 FINISH_TIMEOUT: Final = 2.0  # seconds in which a node that applies its log finishes a commit
 UNPREPARED: Final = "-unprepared"  # ends the gid of such a transaction
+# A reader that waits for a moment without markers notifies this channel at this interval, in seconds. The node then
+# deletes each marker at once, for twice as long.
+_READER_CHANNEL: Final = "raftlog_reader_waits"
+_READER_INTERVAL: Final = 0.1
 _NEVER_VISIBLE: Final = 2**62  # an xid
 LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advisory locks
 _UNPREPARED_LOCK: Final = LOCK_CLASS << 32
@@ -45,6 +50,14 @@ OPTIONS: Final = (
 )
 
 _OPEN_EPOCH: Final = "coalesce(pg_sequence_last_value('raftlog.open_epoch'), 0)"
+# The call is avoided if possible, because a function with settings of its own is slow.
+_IS_UNPREPARED_LOST: Final = (
+    "(coalesce(pg_sequence_last_value('raftlog.unprepared'), 0) <> 0 AND raftlog.is_unprepared_lost())"
+)
+# To finish a prepared transaction, the node must be able to act as the role that has logged in.
+_CAN_PREPARE: Final = (
+    "(current_setting('max_prepared_transactions') <> '0' AND pg_has_role(current_user, session_user, 'USAGE'))"
+)
 _OBJECTS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog.markers (gid text PRIMARY KEY)",
     # Sequences serve as variables that ignore snapshots and rollbacks. They hold the xid of the last unprepared
@@ -112,13 +125,24 @@ BEGIN
     IF {_OPEN_EPOCH} = 0 THEN
         RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'this server is no longer the primary';
     END IF;
-    IF raftlog.is_unprepared_lost() THEN
+    IF {_IS_UNPREPARED_LOST} THEN
         RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'another session was lost during its commit';
     END IF;
     PERFORM pg_advisory_xact_lock({LOCK_CLASS}, hashtext(gid));
     INSERT INTO raftlog.markers VALUES (gid);
     IF NOT is_prepared THEN
         PERFORM setval('raftlog.unprepared', pg_current_xact_id()::text::bigint);
+    END IF;
+END $$""",
+    # Locks the gate for a single write, and checks what its message assumes (single_write.py).
+    f"""CREATE OR REPLACE FUNCTION raftlog.admit(epoch bigint, schema_version bigint) RETURNS void {OPTIONS} AS $$
+BEGIN
+    EXECUTE 'LOCK raftlog.gate_' || epoch || ' IN ACCESS SHARE MODE';
+    IF epoch <> {_OPEN_EPOCH} OR schema_version IS DISTINCT FROM pg_sequence_last_value('raftlog.schema_xid')
+        OR {_IS_UNPREPARED_LOST} OR NOT {_CAN_PREPARE}
+    THEN
+        RAISE EXCEPTION USING ERRCODE = '{BEHIND}',
+            MESSAGE = 'raftlog restarts this statement, because the schema or the primary has changed';
     END IF;
 END $$""",
     f"""CREATE OR REPLACE FUNCTION raftlog.await_release(gid text, seconds float) RETURNS void {OPTIONS} AS $$
@@ -157,18 +181,16 @@ UNION SELECT virtualtransaction FROM pg_locks WHERE {_HERE} AND pid IS NULL AND 
 
 def objects(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's tables and functions. `project_schema` has the apply metadata."""
-    # To finish a prepared transaction, the node must be able to act as the role that has logged in. A session keeps the
-    # function's plans, which must still suit the metadata table after that has grown.
+    # A session keeps the function's plans, which must still suit the metadata table after that has grown.
     enter = f"""CREATE OR REPLACE FUNCTION raftlog.enter(
     read_index bigint, OUT applied bigint, OUT schema_version bigint, OUT can_prepare boolean
 ) {OPTIONS} SET enable_seqscan = off AS $$
 BEGIN
     FOR attempt IN 1..200 LOOP
         SELECT applied_index INTO applied FROM {quoted(project_schema)}.raftlog_appliedindex {CURRENT_ROW};
-        IF applied >= read_index AND NOT raftlog.is_unprepared_lost() THEN
+        IF applied >= read_index AND NOT {_IS_UNPREPARED_LOST} THEN
             schema_version := raftlog.schema_version();
-            can_prepare := current_setting('max_prepared_transactions') <> '0'
-                AND pg_has_role(current_user, session_user, 'USAGE');
+            can_prepare := {_CAN_PREPARE};
             RETURN;
         END IF;
         PERFORM pg_sleep(0.001);
@@ -196,11 +218,15 @@ def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
     # Installing a snapshot replaces all tables, and the new ones look empty to an older MVCC snapshot. This lock is
     # taken before the MVCC snapshot, and keeps an installation from committing after it.
     lock = f"LOCK {metadata} IN ACCESS SHARE MODE" if metadata else ""
-    while clock.monotonic() < deadline:
+    notify_at = -inf
+    while (now := clock.monotonic()) < deadline:
         execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}")
         if not (has_markers and execute("SELECT FROM raftlog.markers LIMIT 1").rowcount):
             return
         execute("ROLLBACK")
+        if now >= notify_at:
+            execute(f"NOTIFY {_READER_CHANNEL}")
+            notify_at = now + _READER_INTERVAL
         clock.sleep(0.001)
     raise psycopg.OperationalError("this host's node has not finished applying a transaction: start the node")
 
@@ -224,6 +250,7 @@ class Gate:
         self.connection = connection
         connection.prepare_threshold = None
         self._own_role = ""  # as for finish_prepared(), once it has had to finish a transaction of another role
+        self._reader_waits_until = -inf
         self._run("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off; SET synchronous_commit = local")
         self._run("SET default_transaction_isolation = 'read committed'; SET default_transaction_read_only = off")
         self._run("SET idle_session_timeout = 0")
@@ -233,6 +260,20 @@ class Gate:
 
     def _finish(self, command: str, gid: str) -> None:
         self._own_role = finish_prepared(self.connection.cursor(), command, gid, self._own_role)
+
+    def listen(self) -> None:
+        """Keep `has_waiting_reader` up to date. The notifications arrive with the result of each statement."""
+
+        def note(notification: psycopg.Notify) -> None:
+            self._reader_waits_until = clock.monotonic() + 2 * _READER_INTERVAL
+
+        self.connection.add_notify_handler(note)
+        self._run(f"LISTEN {_READER_CHANNEL}")
+
+    @property
+    def has_waiting_reader(self) -> bool:
+        """Whether begin_consistent() is waiting on another connection."""
+        return clock.monotonic() < self._reader_waits_until
 
     def open(self, epoch: int) -> None:
         table = table_of(epoch)

@@ -82,6 +82,17 @@ def update_by_address(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
     return f"{_update(table, columns, values)} FROM {given} WHERE raftlog_row.ctid = {address}::tid"
 
 
+@_cached
+def update_all_if_unchanged(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
+    """Fails unless it finds every row. Parameters: arrays() of those of update_if_unchanged(), and how many rows."""
+    given, (*values, image) = _given(len(columns) + len(table.key) + 1)
+    new, key = values[: len(columns)], values[len(columns) :]
+    update = (
+        f"{_update(table, columns, new)} FROM {given} WHERE {_has_key(table, key)} AND {table.image_text} = {image}"
+    )
+    return f"WITH done AS ({update} RETURNING 1) SELECT raftlog.mispredicted() FROM done HAVING count(*) <> %s"
+
+
 def update_by_key(table: PostgreSQLTable, columns: Sequence[int]) -> str:
     """Parameters: arrays() of rows, each of which is a key followed by the new values."""
     width = len(table.key)

@@ -61,7 +61,7 @@ GRANT EXECUTE ON FUNCTION
     raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
     raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
     raftlog.enter, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
-    raftlog.require_open, raftlog.probe
+    raftlog.require_open, raftlog.admit, raftlog.probe
 TO PUBLIC"""
 # Not the results of commands.
 _METADATA_GRANT: Final = """

@@ -1,0 +1,106 @@
+"""Merges the steps of a batch's entries, so that each table needs only a few statements (rule: predicted results).
+
+No trigger fires and no foreign key is checked where rows are repeated, so the order between tables does not matter.
+Within a table, inserts can precede updates of different rows that leave unique columns alone. Any other step is
+written after what has been collected for its table.
+
+This runs in the connection's thread, inside Pipeline.transaction().
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any
+
+from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.row_writer import RowWriter, carries_old_rows
+from raftlog.backends.postgresql.capture import sequences
+from raftlog.backends.postgresql.schema.rows import TableRows
+from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates
+
+_Move = tuple[int, bool, bool]  # a sequence's last value, is_called, and whether it may go back
+
+
+@dataclass
+class _TableSteps:
+    inserted: list[list[Any]] = field(default_factory=list)
+    updates: dict[tuple[int, ...], Updates] = field(default_factory=dict)  # by their columns
+    updated_keys: set[tuple[Any, ...]] = field(default_factory=set)
+
+
+class MergedSteps:
+    """What one transaction has yet to write. Call flush() before it commits, and before the search path changes."""
+
+    def __init__(self, cursor: Pipeline, rows: TableRows) -> None:
+        self._cursor, self._rows = cursor, rows
+        self._tables: dict[PostgreSQLTable, _TableSteps] = {}
+        self._moves: dict[str, list[_Move]] = {}  # by sequence, in order
+        self.markers: list[str] = []  # the gids of those to delete
+
+    def add(self, table: PostgreSQLTable, step: Inserts | Updates | Deletes) -> None:
+        """Raises Refused, as RowWriter.write() does."""
+        if isinstance(step, Inserts) and all(len(image) == len(table.columns) for image in step.rows):
+            self._steps_of(table).inserted += step.rows
+        elif isinstance(step, Updates) and table.unique.isdisjoint(step.columns) and _is_complete(table, step):
+            self._add_updates(table, step)
+        else:
+            self._flush_table(table)
+            self._writer(table).write(step)
+
+    def _add_updates(self, table: PostgreSQLTable, step: Updates) -> None:
+        keys = {tuple(row[: len(table.key)]) for row in step.rows}
+        if not keys.isdisjoint(self._steps_of(table).updated_keys):  # one statement changes a row only once
+            self._flush_table(table)
+        steps = self._steps_of(table)
+        steps.updated_keys |= keys
+        merged = steps.updates.setdefault(tuple(step.columns), Updates(step.table, step.columns, [], []))
+        merged.rows += step.rows
+        merged.old += step.old
+
+    def move_sequence(self, name: str, last: int, is_called: bool, may_go_back: bool) -> None:
+        if may_go_back:  # it overrides the earlier ones
+            self._moves.pop(name, None)
+        self._moves.setdefault(name, []).append((last, is_called, may_go_back))
+
+    def flush(self) -> None:
+        for table in list(self._tables):
+            self._flush_table(table)
+        for name, moves in self._moves.items():
+            for move in _decisive(moves):
+                self._cursor.defer(sequences.MOVE, [name, *move])
+        if self.markers:
+            self._cursor.defer("DELETE FROM raftlog.markers WHERE gid = ANY(%s::text[])", [self.markers])
+        self._moves, self.markers = {}, []
+
+    def _flush_table(self, table: PostgreSQLTable) -> None:
+        if (steps := self._tables.pop(table, None)) is not None:
+            writer = self._writer(table)
+            writer.write(Inserts(0, steps.inserted))
+            for step in steps.updates.values():
+                writer.write(step)
+
+    def _steps_of(self, table: PostgreSQLTable) -> _TableSteps:
+        return self._tables.get(table) or self._tables.setdefault(table, _TableSteps())
+
+    def _writer(self, table: PostgreSQLTable) -> RowWriter:
+        return RowWriter(self._cursor, self._rows, table, may_differ=False)
+
+
+def _is_complete(table: PostgreSQLTable, step: Updates) -> bool:
+    """Whether writing the step needs no query and cannot raise, because an error could not be traced to its entry."""
+    width = len(table.key) + 1 + len(step.columns)
+    has_columns = bool(step.columns) and all(0 <= position < len(table.columns) for position in step.columns)
+    if not has_columns or any(len(row) != width for row in step.rows):
+        return False
+    return all(value is None or type(value) is str for old in step.old for value in old) and carries_old_rows(
+        table, step
+    )
+
+
+def _decisive(moves: list[_Move]) -> list[_Move]:
+    """Return the moves that decide where a sequence ends up, whether it ascends, descends or cycles."""
+    positions = range(len(moves))
+    highest = max(positions, key=lambda at: (moves[at][0], moves[at][1]))
+    lowest = max(positions, key=lambda at: (-moves[at][0], moves[at][1]))
+    return [moves[at] for at in sorted({0, highest, lowest, len(moves) - 1})]

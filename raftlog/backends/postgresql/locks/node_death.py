@@ -1,0 +1,40 @@
+"""Releases the locks of a host's transactions on the primary when that host's node has died (rule: dead nodes).
+
+Such a transaction can neither commit nor continue until the node is back, and its own thread may be waiting for just
+that. Another thread therefore terminates its session. If it is prepared, the primary's node then has the log abort it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+import psycopg
+
+from raftlog.backends.postgresql.pooling import parameters_for
+from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.watched import WatchedConnection
+from raftlog.client.transaction_log import TransactionLog
+
+TIMEOUT: Final = 2  # seconds in which the primary's server accepts a connection, and then answers
+
+
+class NodeWatch:
+    """Watches over one transaction in `session`. `parameters` are those of the connection to this host's server."""
+
+    def __init__(self, log: TransactionLog, session: Session, parameters: dict[str, Any]) -> None:
+        self._log, self._session, self._parameters = log, session, parameters
+        self.has_terminated = False  # set before the session ends, so that its own thread knows the reason
+
+    def check(self) -> None:
+        """Called now and then by another thread, while the transaction is open."""
+        session = self._session
+        # If this host was the primary, the next one ignores its locks. A pooler hides the process ID.
+        if self.has_terminated or not (session.address and session.pid and self._log.has_node_died()):
+            return
+        self.has_terminated = True
+        parameters = parameters_for(self._parameters, session.address)
+        parameters |= {"connect_timeout": TIMEOUT, "cursor_factory": psycopg.Cursor}
+        with suppress(psycopg.Error), WatchedConnection.connect(**parameters, autocommit=True) as connection:
+            connection.expire_in(TIMEOUT)
+            connection.execute("SELECT pg_terminate_backend(%s)", [session.pid])

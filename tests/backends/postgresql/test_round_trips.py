@@ -1,0 +1,179 @@
+"""A transaction makes as many round trips to the primary as on the stock backend (rule: single writes)."""
+
+from contextlib import closing
+
+import psycopg
+import pytest
+from django.db import Error, IntegrityError, transaction
+from django.test.utils import CaptureQueriesContext
+
+from raftlog.backends import large_statements
+from raftlog.backends.postgresql import single_write
+from raftlog.state_machine.transactions.write_set import Replay, decode_write_set
+from tests.backends.postgresql import SCHEMA, Cluster, connect
+from tests.waiting import wait_until
+
+ADD = "UPDATE worded SET n = n + 1 WHERE word = %s"
+WRITES = [
+    (ADD, "a"),
+    ("UPDATE worded SET n = n + 1 WHERE n >= %s -- not by key", 0),
+    ("INSERT INTO parent (rank) VALUES (%s) RETURNING rank;", 5),
+    ("DELETE FROM parent WHERE id = (SELECT max(id) FROM parent WHERE rank = %s)", 5),
+]
+
+
+@pytest.fixture(scope="module")
+def shared(django_db_blocker):
+    with django_db_blocker.unblock(), closing(Cluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as made:
+        yield made
+
+
+@pytest.fixture
+def cluster(shared, monkeypatch):
+    monkeypatch.setattr(single_write, "_unmatched", set())
+    yield shared
+    shared.assert_equal()
+    admin = shared.primary.replica.connection
+    assert not admin.execute("SELECT FROM pg_prepared_xacts WHERE database = current_database()").rowcount
+    assert not admin.execute("TABLE raftlog.markers").rowcount
+
+
+@pytest.fixture
+def follower(cluster):
+    """Its connection has a session on the primary, and has read the catalog."""
+    host = next(each for each in cluster.hosts if each is not cluster.primary)
+    with transaction.atomic(host.alias):
+        for write in WRITES:
+            host.run(*write)
+    return host
+
+
+@pytest.fixture
+def round_trips(tmp_path):
+    def count(pgconn, run):
+        with (path := tmp_path / "trace").open("w") as trace:
+            pgconn.trace(trace.fileno())
+            run()
+            pgconn.untrace()
+        return path.read_text(errors="replace").count("\tReadyForQuery\t")
+
+    return count
+
+
+def on_primary(host):
+    return host.interceptor.router.last.connection.pgconn
+
+
+@pytest.mark.parametrize(
+    "statements", [WRITES, [("SELECT n FROM worded WHERE word = %s", "a")]], ids=["writes", "query"]
+)
+def test_a_transaction_makes_no_more_round_trips_than_on_stock(cluster, follower, round_trips, statements):
+    def run():
+        with transaction.atomic(follower.alias):
+            for statement in statements:
+                follower.run(*statement)
+
+    def run_on_stock():
+        for sql, value in statements:
+            psycopg.ClientCursor(stock).execute(sql, [value])
+        stock.rollback()  # it makes the same round trip as a commit, which no log would see
+
+    with connect(cluster.primary.connection.settings_dict) as stock:
+        stock.execute("SET raftlog.capture = off")
+        stock.autocommit = False
+        expected = round_trips(stock.pgconn, run_on_stock)
+    assert round_trips(on_primary(follower), run) == expected == len(statements) + 2
+
+
+def test_a_single_write_makes_one_round_trip_and_has_only_its_own_result(follower, round_trips):
+    results = []
+    with CaptureQueriesContext(follower.connection) as queries:
+        counts = [
+            round_trips(on_primary(follower), lambda write=write: results.append(follower.run(*write)))
+            for write in WRITES
+        ]
+    assert (counts, results) == ([1] * 4, [1, 1, [(5,)], 1])
+    assert queries[0]["sql"] == ADD % "'a'"
+
+
+def test_a_single_write_that_matches_nothing_has_no_entry_and_is_not_prepared_again(
+    cluster, follower, tmp_path, round_trips
+):
+    before, prepares = len(cluster.entries), []
+    for _ in range(2):
+        round_trips(on_primary(follower), lambda: follower.run(ADD, "missing"))
+        prepares.append("PREPARE TRANSACTION" in (tmp_path / "trace").read_text(errors="replace"))
+    assert (prepares, len(cluster.entries)) == ([True, False], before)
+
+
+def test_a_single_write_that_only_uses_a_sequence_moves_it_on_all_hosts(cluster, follower):
+    follower.run("INSERT INTO parent (name) VALUES ('taken')")
+    assert follower.run("INSERT INTO parent (name) VALUES ('taken') ON CONFLICT DO NOTHING") == 0
+    first, second = (
+        host.replica.connection.execute("SELECT last_value FROM parent_id_seq").fetchall() for host in cluster.hosts
+    )
+    assert first == second
+
+
+def test_a_single_write_checks_deferred_constraints(follower):
+    with pytest.raises(IntegrityError, match="foreign key"):
+        follower.run("INSERT INTO child (parent_id) VALUES (%s)", -1)
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+@pytest.mark.parametrize(
+    "sql", ["UPDATE worded SET missing = 1", "UPDATE worded SET n = = 1", "UPDATE worded SET n = 1 / 0"]
+)
+def test_an_error_quotes_only_the_applications_statement(cluster, follower, sql, in_transaction):
+    with pytest.raises(psycopg.Error) as expected:
+        cluster.primary.replica.connection.execute(sql)
+    if in_transaction:
+        follower.run("BEGIN")
+    with pytest.raises(Error) as caught:
+        follower.run(sql)
+    status = follower.connection.connection.info.transaction_status.name
+    follower.run("ROLLBACK")
+    assert (str(caught.value), status) == (str(expected.value), "INERROR" if in_transaction else "IDLE")
+
+
+def test_a_single_write_notices_a_trigger_that_another_host_has_added(cluster, follower):
+    cluster.primary.run(
+        "CREATE FUNCTION noted() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN CREATE TABLE made (); RETURN NEW; END'; "
+        "CREATE TRIGGER noted BEFORE UPDATE ON worded FOR EACH ROW EXECUTE FUNCTION noted()"
+    )
+    assert follower.run(ADD, "a") == 1
+    follower.run("DROP TABLE made; DROP FUNCTION noted CASCADE")  # the follower cannot apply this without the table
+
+
+def test_a_single_write_continues_on_a_new_session_if_the_idle_one_was_lost(cluster, follower):
+    admin, pid = cluster.primary.replica.connection, follower.interceptor.router.last.pid
+    admin.execute("SELECT pg_terminate_backend(%s)", [pid])
+    wait_until(lambda: not admin.execute("SELECT FROM pg_stat_activity WHERE pid = %s", [pid]).rowcount)
+    assert follower.run(ADD, "a") == 1
+
+
+def test_a_single_write_moves_to_a_new_primary_although_its_host_still_confirms_the_old_one(
+    cluster, follower, monkeypatch
+):
+    epoch = cluster.epoch
+    cluster.elect(cluster.primary)
+    answers = iter([epoch])
+    monkeypatch.setattr(follower, "confirm_primary", lambda: next(answers, cluster.epoch))
+    assert follower.run(ADD, "a") == 1
+
+
+def test_a_single_write_of_many_rows_is_restarted_and_replicated_as_sql(cluster, follower, monkeypatch):
+    follower.run("INSERT INTO pair VALUES (1, 'a', 0), (2, 'a', 0), (3, 'a', 0)")
+    monkeypatch.setattr(large_statements, "LARGE_ROWS", 2)
+    assert follower.run("UPDATE pair SET v = v + 1") == 3
+    assert [type(step) for step in decode_write_set(cluster.entries[-1]).steps] == [Replay]
+
+
+def test_a_sequence_goes_back_on_all_hosts_although_the_primarys_metadata_is_behind(cluster, follower, monkeypatch):
+    follower.run("SELECT setval('child_id_seq', 100)")
+    monkeypatch.setattr(follower, "read_index", lambda: len(cluster.entries))
+    with transaction.atomic(follower.alias):
+        follower.run("SELECT 1")
+        follower.interceptor._begun = follower.interceptor._begun._replace(base=1)
+        follower.run("SELECT setval('child_id_seq', 50)")
+    assert follower.replica.connection.execute("SELECT last_value FROM child_id_seq").fetchall() == [(50,)]
