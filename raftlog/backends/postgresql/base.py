@@ -129,7 +129,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def is_usable(self) -> bool:
         is_lost = self._is_replicated and self.connection is not None and self.local_transaction.router.has_lost_pid()
-        return not is_lost and super().is_usable()
+        with staleness.local_reads():  # Django expects no error from this, even while the node is down
+            return not is_lost and super().is_usable()
 
     def close_if_unusable_or_obsolete(self) -> None:
         # Django checks only a connection on which psycopg has raised an error, and misses raftlog's own.

@@ -10,7 +10,7 @@ from django.db.backends.signals import connection_created
 from psycopg import sql as composition
 
 from raftlog.backends.postgresql.locks import gate
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.runtime import clock
 from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running
@@ -119,6 +119,19 @@ def test_no_statement_succeeds_once_the_lock_is_lost(cluster, host, first, monke
     cluster.elect(cluster.hosts[1])
     with pytest.raises(OperationalError):
         host.run(first)
+
+
+def test_a_connection_is_usable_while_no_read_can_be_confirmed(follower, monkeypatch):
+    """Django asks that at the end of a request in which a query has failed."""
+
+    def confirm_reads(max_age):
+        raise ReadNotConfirmed("the node is down")
+
+    follower.run("SELECT 1")
+    monkeypatch.setattr(follower, "confirm_reads", confirm_reads)
+    with pytest.raises(ReadNotConfirmed):
+        follower.run("SELECT 1")
+    assert follower.connection.is_usable()
 
 
 def test_an_unlock_is_not_repeated_on_the_next_primary(cluster, follower, monkeypatch):
