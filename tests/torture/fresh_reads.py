@@ -41,11 +41,13 @@ class FreshReads(Workload):
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)
         self._board = Board(self.directory, len(cluster), options.threads)
+        self._slots: dict[str, int] = {}  # by client
 
     def count_clients(self) -> int:
         return len(self.cluster)
 
     def launch(self, name: str, slot: int) -> Launch:
+        self._slots[name] = slot
         work = Work(name, slot, len(self.cluster), self.options.threads, self.options.seed, str(self.directory))
         return Launch(list(self.cluster)[slot], "tests.torture.fresh_reads_client", work)
 
@@ -62,6 +64,14 @@ class FreshReads(Workload):
 
     def progress(self) -> str:
         return f"{self._checked():,} reads, {self._board.figures()[BY_LEASE]:,} by lease"
+
+    def last_acknowledged(self) -> float:
+        """A round begins only when every host works again, or its kill might leave no majority."""
+        newest = [0.0] * len(self.cluster)
+        for name, slot in self._slots.items():
+            path = self.directory / f"{name}.writes"
+            newest[slot] = max([newest[slot], *map(float, path.read_text().split()[-1:] if path.exists() else ())])
+        return min(newest)
 
     def is_finished(self) -> bool:
         return self._checked() >= self.options.reads or bool(self._lines("stale"))

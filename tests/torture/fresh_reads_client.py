@@ -19,7 +19,7 @@ import msgspec
 
 from raftlog.exceptions import RaftlogError
 from raftlog.runtime import clock
-from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
+from tests.torture.worker_threads import client_main, run_threads
 
 
 class Table(NamedTuple):
@@ -129,7 +129,6 @@ def write(work: Work, board: Board, stopping: Callable[[], bool]) -> None:
             if succeeds(partial(row.update, **{table.field: value})):
                 board.acknowledged[number][work.host] = value
                 moments.write(f"{clock.monotonic()}\n")
-                note_acknowledged(work.directory)
 
 
 class Reader:
