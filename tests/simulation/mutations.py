@@ -2,6 +2,7 @@
 
 - `python -m tests.simulation.mutations` lists each bug with its recorded first seed.
 - `python -m tests.simulation.mutations --search` looks for the first seeds, and records them.
+- `python -m tests.simulation.mutations --renew` does so only for the bugs that their recorded seed no longer finds.
 - `python -m tests.simulation --seeds 0-199 --mutation NAME` runs the simulation with a bug.
 
 `first_seeds.json` has the nodes, the first seed and the violated invariant of each mutation. `.ci/long
@@ -24,10 +25,11 @@ from tests.simulation import (
     known_bugs_of_leases,  # noqa: F401
 )
 from tests.simulation.mutation import MUTATIONS, Mutation, mutated
+from tests.simulation.simulation import Options, simulate
 from tests.simulation.sql import known_bugs as sql_known_bugs  # noqa: F401
 from tests.simulation.sql import known_bugs_of_one_database  # noqa: F401
 
-__all__ = ["MAX_SEEDS", "MUTATIONS", "first_seed", "mutated", "recorded"]
+__all__ = ["MAX_SEEDS", "MUTATIONS", "first_seed", "mutated", "options_of", "recorded"]
 
 FIRST_SEEDS: Final = Path(__file__).with_name("first_seeds.json")
 MAX_SEEDS: Final = 300
@@ -45,23 +47,36 @@ def recorded() -> dict[str, dict[str, Any]]:
     return found
 
 
+def options_of(name: str, seed: int, nodes: int, events: int) -> Options:
+    bug = MUTATIONS[name]
+    return Options(seed, nodes, events, workload=bug.workload, leases=bug.leases, fault=bug.fault)
+
+
+def is_still_found(name: str, entry: dict[str, Any]) -> bool:
+    """Whether the run that `entry` records finds the bug. Any change of the protocol changes the runs."""
+    with mutated(name):
+        return bool(simulate(options_of(name, entry["seed"], entry["nodes"], entry["events"])).violation)
+
+
 def first_seed(name: str, max_seeds: int = MAX_SEEDS) -> dict[str, Any] | None:
     """The first seed whose simulation finds the mutation, of 5 nodes, else of 3, else in longer runs; None: none.
 
     On SQLite, 3 nodes only: what happens there happens between few as well.
     """
-    from tests.simulation.simulation import Options, simulate
-
-    bug = MUTATIONS[name]
+    workload = MUTATIONS[name].workload
     with mutated(name):
-        for nodes, events in ((5, 2000), (3, 2000), (5, LONG), (3, LONG)) if bug.workload == "kv" else ((3, 2000),):
+        for nodes, events in ((5, 2000), (3, 2000), (5, LONG), (3, LONG)) if workload == "kv" else ((3, 2000),):
             for seed in range(max_seeds):
-                options = Options(seed, nodes, events, workload=bug.workload, leases=bug.leases, fault=bug.fault)
-                report = simulate(options)
+                report = simulate(options_of(name, seed, nodes, events))
                 if report.violation:
-                    found = {"seed": seed, "nodes": nodes, "events": options.events}
+                    found = {"seed": seed, "nodes": nodes, "events": events}
                     return {**found, "invariant": report.invariant, "step": report.steps}
     return None
+
+
+def record(found: dict[str, dict[str, Any]]) -> None:
+    kept = [f" {json.dumps(each.name)}: {json.dumps(found[each.name])}" for each in in_order() if each.name in found]
+    FIRST_SEEDS.write_text("{\n" + ",\n".join(kept) + "\n}\n", encoding="utf-8")
 
 
 def main(arguments: list[str] | None = None, out: TextIO = sys.stdout) -> int:
@@ -70,27 +85,24 @@ def main(arguments: list[str] | None = None, out: TextIO = sys.stdout) -> int:
     parser.add_argument(
         "--search", action="store_true", help=f"find and record the first seed of each, up to {MAX_SEEDS}"
     )
+    parser.add_argument("--renew", action="store_true", help="like --search, but keep the seeds that still work")
     parser.add_argument("names", nargs="*", help="only these")
     options = parser.parse_args(arguments)
     found = recorded() if FIRST_SEEDS.exists() else {}
     missing = 0
     for name in options.names or MUTATIONS:
-        if options.search:
+        if options.search or (options.renew and not (name in found and is_still_found(name, found[name]))):
             result = first_seed(name)
             found.pop(name, None)
             if result is None:
                 missing += 1
             else:
                 found[name] = result
+            record(found)  # at once, because a search can take minutes
         entry = found.get(name)
         where = f"seed {entry['seed']}, step {entry['step']}: {entry['invariant']}" if entry else "not found"
         out.write(f"{name:34} {where:50} {MUTATIONS[name].bug}\n")
         out.flush()
-    if options.search:
-        kept = [
-            f" {json.dumps(each.name)}: {json.dumps(found[each.name])}" for each in in_order() if each.name in found
-        ]
-        FIRST_SEEDS.write_text("{\n" + ",\n".join(kept) + "\n}\n", encoding="utf-8")
     return 1 if missing else 0
 
 

@@ -5,7 +5,7 @@ from functools import cache
 
 import pytest
 
-from tests.simulation.mutations import MAX_SEEDS, MUTATIONS, mutated, recorded
+from tests.simulation.mutations import MAX_SEEDS, MUTATIONS, mutated, options_of, recorded
 from tests.simulation.simulate import main
 from tests.simulation.simulation import Options, simulate
 
@@ -27,13 +27,10 @@ def violation_without_mutation(options):
 def test_the_simulation_finds(name):
     """The recorded seed finds the bug, and is clean without it."""
     entry = recorded()[name]
-    bug = MUTATIONS[name]
-    options = Options(
-        entry["seed"], entry["nodes"], entry["events"], workload=bug.workload, leases=bug.leases, fault=bug.fault
-    )
+    options = options_of(name, entry["seed"], entry["nodes"], entry["events"])
     with mutated(name):
         found = simulate(options).violation
-    assert found, f"the seed has moved. Record a new one: python -m tests.simulation.mutations --search {name}"
+    assert found, "the seed has moved. Record a new one: python -m tests.simulation.mutations --renew"
     assert not violation_without_mutation(options)
 
 
