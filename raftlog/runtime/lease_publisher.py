@@ -68,10 +68,11 @@ class LeasePublisher:
         """Call this before anything is sent that acknowledges or commits an entry, or gives up the lease."""
         if now < (until := lease_expiry(self._raft)):
             self._update_marks()
-            marks, epoch = self._marks, self._raft.leader_epoch
+            marks, version, epoch = self._marks, self._schema_version, self._raft.leader_epoch
             if epoch and self._raft.leadership is not None:  # no host shows a row before PostgreSQL's primary does
-                marks &= UPLOADS
-            lease = Lease(until, marks, self._schema_version, epoch)
+                # Queries then do not wait for a schema entry, so the schema that they read must not get its version.
+                marks, version = marks & UPLOADS, 0
+            lease = Lease(until, marks, version, epoch)
         else:
             self._term, lease = 0, NO_LEASE
         if lease != self._published:

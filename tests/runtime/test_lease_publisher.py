@@ -113,3 +113,15 @@ def test_a_stopping_node_withdraws_its_lease_at_once(cluster):
     cluster.run(0.25)
     assert cluster.lease("b") is None
     assert not cluster.rafts["b"].is_granted_lease
+
+
+def test_a_schema_that_a_query_read_on_the_primary_is_not_used_once_it_marks_tables_again(cluster):
+    """The primary marks no tables, so a query may read the schema just before an entry changes it."""
+    cluster.do("a", lambda raft: raft.note_visible(raft.last_applied, 7))
+    index = cluster.write("", kind=SCHEMA)
+    cluster.settle()
+    before = cluster.lease("a")
+    assert (before.epoch, before.marks) == (7, UPLOADS)
+    cluster.show("a", index)
+    cluster.do("a", lambda raft: raft.note_visible(index, 0))
+    assert cluster.lease("a").schema_version != before.schema_version
