@@ -185,7 +185,9 @@ class Transaction(BaseTransaction):
             raise
 
     def _is_fresh_anyway(self) -> bool:
-        return (held := self.cluster.held) is not None and held.is_fresh and not held.loss
+        if (held := self.cluster.held) is not None:
+            return held.is_fresh and not held.loss
+        return self.row_locks.confirms_statement and self.state is State.BEGUN
 
     def _wait_for_confirmation(self) -> None:
         self.lock.outside(freshness.wait, self.log)

@@ -30,6 +30,8 @@ class RowLocks:
 
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
+        # Whether the current statement has waited for a grant that also serves as its read index.
+        self.confirms_statement = False
         self.held: HeldWriteLock | None = None
         self._was_asked = False
         self._written: set[str] = set()  # the tables that its statements write, in lower case
@@ -38,6 +40,7 @@ class RowLocks:
     def before(self, info: StatementInfo, parameters: Any) -> None:
         """Called before each statement. It may pause the transaction, or raise a conflict."""
         transaction, work = self._transaction, effects.current()
+        self.confirms_statement = False
         if (
             work is None
             or transaction.state in (State.IDLE, State.DEAD)
@@ -49,8 +52,11 @@ class RowLocks:
             return
         writes = info.kind is StatementKind.WRITE or transaction.read_set.locks
         self._add_contested(work.contention, info, parameters, writes=writes)
+        if not self.take(work.contention):
+            return
+        self.confirms_statement = self.held is not None and self.held.is_fresh
         # A first write moves to the latest state by itself, and so does a paused transaction when it resumes.
-        if self.take(work.contention) and transaction.state is State.OPEN and info.kind is StatementKind.READ:
+        if transaction.state is State.OPEN and info.kind is StatementKind.READ:
             transaction.read_ahead()
             transaction.renew_snapshot("BEGIN")
 
@@ -100,5 +106,6 @@ class RowLocks:
 
     def release(self) -> None:
         held, self.held, self._was_asked = self.held, None, False
+        self.confirms_statement = False
         self._written.clear()
         release_lock(held)
