@@ -7,8 +7,10 @@ transport's consumers pass inbound messages to it, and callers in this process u
 from __future__ import annotations
 
 import logging
+import os
 import random
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -37,7 +39,7 @@ from raftlog.runtime.apply import OnApplied, StateMachineThread
 from raftlog.runtime.consensus_state import ConsensusState
 from raftlog.runtime.deferred import run
 from raftlog.runtime.event_fields import event_fields
-from raftlog.runtime.lease_page import Lease
+from raftlog.runtime.lease_page import Lease, LeasePage, new_descriptor
 from raftlog.runtime.log_sync import log_sync_main
 from raftlog.runtime.monitor import Monitor
 from raftlog.runtime.peer import Peer
@@ -411,6 +413,18 @@ class RaftServer:
     def read_lease(self) -> Lease | None:
         """See ports.Proposer. Monitor: not needed."""
         return self.state.lease.page.read()
+
+    def share_lease(self) -> int:
+        """Publish the lease in shared memory, and return its file descriptor, or -1. Monitor: takes it.
+
+        The descriptor stays open for as long as this object exists, because a service thread may be about to pass it.
+        """
+        if not self.state.raft.settings.read_lease or (descriptor := new_descriptor()) < 0:
+            return -1
+        weakref.finalize(self, os.close, descriptor)
+        with self.state.monitor:
+            self.state.lease.move_to(LeasePage(descriptor))
+        return descriptor
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. Monitor: takes it."""

@@ -13,7 +13,6 @@ import socket
 import stat
 import struct
 import threading
-import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -22,7 +21,6 @@ from typing import Final
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.log_fields import log_fields
 from raftlog.runtime import clock
-from raftlog.runtime.lease_page import LeasePage, new_descriptor
 from raftlog.runtime.threads import SetStatus
 from raftlog.transport.client_messages import ClientMessage
 from raftlog.transport.close_codes import GOING_AWAY, INTERNAL_ERROR
@@ -56,16 +54,7 @@ class LocalServer:
         finally:
             os.umask(previous)
         self._listener.setblocking(True)  # whatever the project has passed to socket.setdefaulttimeout()
-        self._share_lease()
-
-    def _share_lease(self) -> None:
-        """The descriptor stays open for as long as this object, because a service thread may be about to pass it."""
-        state = self._inbound.service.state
-        if state.raft.settings.read_lease and (descriptor := new_descriptor()) >= 0:
-            weakref.finalize(self, os.close, descriptor)
-            self._lease_descriptor = descriptor
-            with state.monitor:
-                state.lease.move_to(LeasePage(descriptor))
+        self._lease_descriptor = self._inbound.service.share_lease()
 
     def start(self) -> None:
         threading.Thread(target=self._accept, name="raftlog-accept", daemon=True).start()

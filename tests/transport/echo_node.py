@@ -50,6 +50,9 @@ class EchoService:
         # The errors that ended such threads.
         self.died: list[str] = []
 
+    def share_lease(self) -> int:
+        return -1
+
     def submit(self, message: PeerMessage, arrived_at: float, reply: Callable[[PeerMessage], None]) -> bool:
         if type(message) is RequestVote:
             if message.last_log_index == 666:
