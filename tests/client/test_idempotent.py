@@ -32,7 +32,7 @@ class Hosts:
 
     def on(self, number):
         host = self.all[number]
-        limits = propose.Limits(host.name, 1.0, 1 << 20, 0.0, 1.0)
+        limits = propose.Limits(host.name, 1.0, 1 << 20, 0.0)
         self._monkeypatch.setattr(propose, "limits", lambda: limits)
         return host
 
