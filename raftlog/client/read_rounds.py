@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
+from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
@@ -17,7 +18,6 @@ from raftlog.client import effects, propose
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.exceptions import ReadNotConfirmed, TooStale
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.runtime import clock, forks
 from raftlog.runtime.lease_page import Lease
@@ -151,7 +151,7 @@ class ReadRounds:
             except NodeUnavailable as error:
                 request = self._end(request, not_confirmed(str(error)))
 
-    def _read(self, timeout: float, done: ReadDone) -> None:
+    def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self.proposer.read(timeout, done)
 
     def _answered(self, request: _Request, index: int, reason: str) -> None:
@@ -180,7 +180,7 @@ class LeasedRounds(ReadRounds):
         super().__init__(rounds.proposer)
         self._rounds = rounds
 
-    def _read(self, timeout: float, done: ReadDone) -> None:
+    def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self.proposer.read(timeout, done, accepts_lease=True)
 
     def note(self, confirmed: Confirmed) -> None:
