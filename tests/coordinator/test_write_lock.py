@@ -225,7 +225,7 @@ def test_a_claim_behind_another_one_of_its_node_travels_with_the_next_proposal_a
     leading.node_id, leading.log = "a", Mock(last_index=7)
     leading.lead(2)
     leader = Coordinator(leading, 1, bool)
-    leader._leads = lambda request, now: False
+    leader._leads = lambda request: False
     report(leader.locks, "c", claim(OTHERS))
     leader.locks.grant(7, 0.0)
     for each, responses in ((request, 0), (repeated, 1)):
