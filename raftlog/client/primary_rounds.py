@@ -38,7 +38,7 @@ def confirm_primary(timeout: float) -> int:
     except ReadNotConfirmed:  # this process cannot have a node, which the caller's read index reports
         return 0
     proposer: Any = rounds.proposer
-    if rounds.is_alone():
+    if rounds.is_alone() or not hasattr(proposer, "confirm_primary"):
         return 0
     try:
         return _rounds_of(proposer).wait(timeout).up_to

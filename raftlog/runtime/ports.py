@@ -217,7 +217,7 @@ class Proposer(Protocol):
     A proposer that may need to connect first also has a `may_block()` method, which says whether a call would block.
     One whose node has disks also has `check_space(RequiredSpace)`, which blocks and returns why this host or a majority
     has no room, or "". One that can outlive its caller also has `note_upload()`; see node/disk_space.py.
-    One that serves PostgreSQL also has `confirm_primary()`. That is like read(), but waits only for this host's files,
+    One that serves PostgreSQL may have `confirm_primary()`. That is like read(), but waits only for this host's files,
     and passes Raft.leader_epoch instead of an index.
     """
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 import psycopg
 from psycopg import errors
 from psycopg.adapt import AdaptersMap, Transformer
-from psycopg.pq import TransactionStatus
+from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.rows import tuple_row
 
@@ -89,16 +89,13 @@ class Session:
     def run(self, sql: str) -> list[list[Any]]:
         """Send raftlog's own statements in one message, and return the rows of each one that is a query."""
         cursor = self.cursor.execute(sql.encode(self.connection.info.encoding), prepare=False)
-        found = [cursor.fetchall()] if cursor.description is not None else []
-        while cursor.nextset():
-            found += [cursor.fetchall()] if cursor.description is not None else []
-        return found
+        return [self.rows_of(result) for result in cursor._results if result.status == ExecStatus.TUPLES_OK]
 
-    def first_row(self, result: PGresult) -> Any:
-        """Convert the result of one of raftlog's own queries that an application's cursor has sent."""
+    def rows_of(self, result: PGresult) -> list[Any]:
+        """Convert the result of one of raftlog's own queries, which an application's cursor may have sent."""
         transformer = Transformer(self.cursor)
         transformer.set_pgresult(result)
-        return transformer.load_row(0, tuple)
+        return transformer.load_rows(0, result.ntuples, tuple)
 
     @property
     def status(self) -> TransactionStatus:

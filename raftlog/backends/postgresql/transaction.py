@@ -391,7 +391,7 @@ class Transaction(BaseTransaction):
         mark = f"SELECT raftlog.mark({quote(self._gid)}, true) WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
         checks = RUN_DEFERRED.split("; ")
         results = send([*checks, _FINAL_STATE, mark, *_PREPARE.format(quote(self._gid)).split("; ")])
-        self._final = FinalState(*self.session.first_row(results[len(checks)]))
+        self._final = FinalState(*self.session.rows_of(results[len(checks)])[0])
 
     def _new_gid(self, *, can_prepare: bool) -> str:
         return f"raftlog-{self.session.pid}-{os.urandom(8).hex()}{'' if can_prepare else gate.UNPREPARED}"
