@@ -167,7 +167,7 @@ class NodeLog:
             return
         with forks.using_node, suppress(ReadNotConfirmed):  # such a query must also work during an outage
             rounds = current_rounds()
-            if not rounds.is_alone() and (rounds.newest is None or rounds.newest.as_of < committed_at):
+            if not rounds.is_alone():
                 rounds.wait(OWN_COMMIT_TIMEOUT)
         if self._committed_at == committed_at:
             self._committed_at = -inf

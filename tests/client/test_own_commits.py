@@ -12,7 +12,7 @@ from raftlog.state_machine.transactions.write_set import FORMAT, NEEDS_ONLY_PRIM
 @pytest.mark.parametrize("error", [None, ReadNotConfirmed("there is no leader")], ids=["confirmed", "outage"])
 @pytest.mark.parametrize(("flags", "waits"), [(0, 0), (NEEDS_ONLY_PRIMARY, 1)])
 def test_it_waits_once_after_a_commit_that_this_host_may_not_have_applied(monkeypatch, flags, waits, error):
-    rounds, log = Mock(newest=None, is_alone=bool, wait=Mock(side_effect=error)), node_log.NodeLog()
+    rounds, log = Mock(is_alone=bool, wait=Mock(side_effect=error)), node_log.NodeLog()
     monkeypatch.setattr(node_log, "current_rounds", lambda: rounds)
     monkeypatch.setattr(log, "_propose", Mock())
     log.commit(WriteSet(FORMAT, 0, flags, [], [], [], []), b"", None, None)

@@ -246,7 +246,8 @@ class Router:
         Returns None unless that is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
         """
         session = self.last
-        if not self._has_everything(self._primary) or session.has_ended():
+        # A server that ends an idle session first sends an error. Only begin() can then continue on a new one.
+        if not self._has_everything(self._primary) or session.connection.has_input():
             return None
         session.connection.watch = self._watch
         self.use(session)

@@ -37,6 +37,10 @@ class WatchedConnection(psycopg.Connection[Any]):
 
         self.watch = watch
 
+    def has_input(self) -> bool:
+        """Return whether the server has sent something that has not been read, without a round trip."""
+        return self._is_ready(waiting.Wait.R)
+
     def _reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
         """Read while waiting to write. During COPY FROM, the server stops reading until its captured rows are read."""
         ready = None

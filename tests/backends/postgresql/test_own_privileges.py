@@ -56,6 +56,7 @@ def test_every_security_definer_function_has_a_fixed_path_that_ends_in_pg_temp(c
 def test_other_roles_have_only_the_privileges_that_a_transaction_needs(cluster):
     functions = f"SELECT proname FROM pg_proc p WHERE has_function_privilege('{ROLE}', p.oid, 'EXECUTE')"
     assert names(cluster, f"{functions} AND pronamespace = 'raftlog'::regnamespace AND prosecdef") == {
+        "admit",
         "await_release",
         "enter",
         "mark",
