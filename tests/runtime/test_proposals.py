@@ -20,6 +20,7 @@ class FakeRaft:
 
     node_id = "b"
     settings = RaftSettings()
+    leader_epoch = 0
 
     def __init__(self):
         self.role, self.leader_id, self.current_term = Role.FOLLOWER, "", 1

@@ -12,7 +12,7 @@ from raftlog.backends.postgresql import interruption
 from raftlog.backends.postgresql.locks.gate import Gate
 from raftlog.client.exceptions import TransactionNotProposed
 from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import Abort
+from raftlog.state_machine.transactions.write_set import Abort, decode_write_set
 from tests.backends.postgresql import SCHEMA, Cluster, Host
 from tests.waiting import wait_until
 
@@ -215,3 +215,31 @@ def test_an_interrupted_rollback_does_not_leave_its_rows_to_the_next_transaction
     with pytest.raises(TimeLimit), raising_at(0, TimeLimit, lambda frame: frame.f_code.co_qualname == "Session.run"):
         raw.rollback()
     assert follower.run(LOCK) == before
+
+
+def test_an_interrupted_single_write_leaves_no_lock_and_counts_only_if_it_is_in_the_log(cluster):
+    host, admin = cluster.hosts[1], cluster.primary.replica.connection
+
+    def is_step(frame):
+        """The stand-in for the log is not interrupted."""
+        return is_around_a_wait(frame) and not cluster.lock._is_owned()
+
+    def is_unlocked():
+        for gid in Gate(admin).abandoned(600):
+            cluster.append(Abort(gid))
+        return admin.execute(f"{LOCK} SKIP LOCKED").rowcount
+
+    def commits():
+        return sum(decode_write_set(body).origin is not None for body in cluster.entries)
+
+    for step in itertools.count():
+        host.connection.close()
+        host.run(ADD)
+        [(before,)], commits_before = admin.execute("SELECT n FROM worded"), commits()
+        with suppress(Timeout), raising_at(step, Timeout, is_step) as steps:
+            host.run(ADD)
+        wait_until(is_unlocked, f"the row is unlocked after {steps}")
+        assert admin.execute("SELECT n FROM worded").fetchall() == [(before + commits() - commits_before,)]
+        if len(steps) <= step:
+            break
+    assert "Session.run" not in steps
