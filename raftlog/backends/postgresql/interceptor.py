@@ -342,10 +342,13 @@ class StatementInterceptor(Transaction):
     def _inside(self, call: Call) -> None:
         info = call.info
         self.raise_if_dead()
-        if self.state is State.OPEN and self.session.has_lock:  # a new primary may have granted it to another
+        if self.state is not State.OPEN:
+            self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
+        elif self.session.has_lock:  # a new primary may have granted it to another
             self.confirm_lock()
-        self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
-        self.router.confirm()
+        else:
+            self.router.confirm()
+        self.has_write_statement |= info.kind in (StatementKind.WRITE, StatementKind.CODE)
         self.prevents_prepare |= getattr(call.cursor, "withhold", False)  # psycopg adds DECLARE … WITH HOLD later
         if self.session.status is TransactionStatus.INERROR:
             self._send_call(self.session, call)

@@ -27,7 +27,6 @@ from raftlog.state_machine.transactions.table_schema import quoted
 from raftlog.state_machine.transactions.versions import decode_recent
 from raftlog.state_machine.transactions.write_set import Primary
 
-CONFIRMED_FOR: Final = 1.0  # seconds for which a transaction relies on its primary without asking
 RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
 PINGS_PER_IDLE_TIMEOUT: Final = 10  # at most, to keep the session that a busy connection is not using
 # The first transaction waits until the server has everything that this host may have seen, and must not fix the
@@ -82,7 +81,6 @@ class Router:
         self.has_own_state = False
         self.is_pid_known = False  # whether it has asked for the process ID, with which it may cancel queries
         self.is_failed_over = False  # whether a failover has ended the local session
-        self.confirmed_at = 0.0  # when it last asked for a read index, by the monotonic clock
         self._parameters = parameters
         self._remote: Session | None = None
         self._in_use = self.local  # between use() and release()
@@ -185,7 +183,7 @@ class Router:
     def check_pin(self) -> None:
         """Outside a transaction, raise psycopg.OperationalError if the session that pins the connection is lost."""
         if self.is_pinned and not self.log.is_inline:
-            self._read_index()
+            self.log.read_index()
             self.last.has_ended()
             self._require_pin(self._look_up())
 
@@ -206,7 +204,7 @@ class Router:
             return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0, 0)}; {begin}")[0][0])
         self._is_cancelled = False
         primary = _primaries.get(self.local.database)
-        index = 0 if self._has_everything(primary) else self._read_index()
+        index = 0 if self._has_everything(primary) else self.log.read_index()
         deadline, reason = clock.monotonic() + self.log.timeout, "the cluster has no primary"
         while True:
             if primary is not None:
@@ -227,7 +225,7 @@ class Router:
             if primary == known:
                 self.log.wake_node()
                 clock.sleep(RETRY_INTERVAL)
-            index = self._read_index()
+            index = self.log.read_index()
 
     def _begin_on(self, primary: Primary, index: int, begin: str) -> Begun:
         session = self.last = self._session_for(primary)
@@ -304,36 +302,25 @@ class Router:
             _primaries[self.local.database] = primary
         return primary
 
-    def confirm(self, max_age: float = CONFIRMED_FOR) -> None:
-        """Check that the open transaction is still on the primary, whose server may not know that it is deposed."""
-        if clock.monotonic() - self.confirmed_at >= max_age and not self.log.is_inline:
-            self._confirm()
+    def confirm(self, *, accepts_lease: bool = True) -> None:
+        """Check that the open transaction is still on the primary, whose server may not know that it is deposed.
+
+        If this host was the primary, its node has ended the session before it confirms the read.
+        """
+        if self.log.is_inline or (accepts_lease and self._has_everything(self._primary)):
+            return
+        self.log.read_index()
+        if self.last is not self.local and (now := self._look_up()) and now.address != self._primary.address:  # type: ignore[union-attr]
+            raise PrimaryLost(f"{now.node_id} has become the primary; nothing was changed. Retry the transaction")
 
     def _watch(self) -> None:
         """A statement waits. It would do so forever if the primary were gone, or if no node finished its commits."""
         self.log.wake_node()
-        self._confirm()
-
-    def _read_index(self) -> int:
-        asked_at, index = clock.monotonic(), self.log.read_index()
-        self.confirmed_at = asked_at
-        return index
+        self.confirm()
 
     def _has_everything(self, primary: Primary | None) -> bool:
         """Return whether the leader confirms that no host is ahead of this primary (rule: primary first)."""
-        asked_at = clock.monotonic()
-        if primary is None or self.log.confirm_primary() != primary.epoch:
-            return False
-        self.confirmed_at = asked_at
-        return True
-
-    def _confirm(self) -> None:
-        """If this host was the primary, its node has ended the session before it confirms the read."""
-        if self._has_everything(self._primary):
-            return
-        self._read_index()
-        if self.last is not self.local and (now := self._look_up()) and now.address != self._primary.address:  # type: ignore[union-attr]
-            raise PrimaryLost(f"{now.node_id} has become the primary; nothing was changed. Retry the transaction")
+        return primary is not None and self.log.confirm_primary() == primary.epoch
 
     def _address_of(self, primary: Primary) -> str:
         """Return its server's address, as in Session."""

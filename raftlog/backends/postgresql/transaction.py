@@ -176,6 +176,7 @@ class Transaction(BaseTransaction):
         self.listens: list[tuple[str, str]] = []  # its savepoints as (name, ""), and its LISTENs as ("", SQL)
         # What its statements may have done, beside what is captured.
         self.may_write = self.ran_code = self.may_pin = self.sets_context = self.prevents_prepare = False
+        self.has_write_statement = False
         self.session_effects = Effect(0)  # as far as their text and that of the project's functions shows
         self.may_be_read_only = False  # whether it may have become read-only after it had written
         self.has_advisory_lock = False  # of those that end with the transaction
@@ -320,7 +321,7 @@ class Transaction(BaseTransaction):
 
     def confirm_lock(self) -> None:
         """Check that the server which has granted an advisory lock is still the primary."""
-        self.router.confirm(0.0)
+        self.router.confirm(accepts_lease=False)
         # The router relies on this host's node to end the session, but that may lack the privileges of its role.
         if self.session is self.local and not (self._begun.can_prepare or self.log.is_inline):
             self.session.run(f"SELECT raftlog.require_open({self._begun.epoch})")
@@ -387,7 +388,8 @@ class Transaction(BaseTransaction):
 
     def prepare_with(self, send: Callable[[list[str]], list[PGresult]]) -> None:
         """Have `send` append the statements that prepare a single write to its message, and return their results."""
-        self.may_write, self._gid = True, self._new_gid(can_prepare=True)
+        self.may_write = self.has_write_statement = True
+        self._gid = self._new_gid(can_prepare=True)
         mark = f"SELECT raftlog.mark({quote(self._gid)}, true) WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
         checks = RUN_DEFERRED.split("; ")
         results = send([*checks, _FINAL_STATE, mark, *_PREPARE.format(quote(self._gid)).split("; ")])
@@ -428,6 +430,10 @@ class Transaction(BaseTransaction):
         elif capture.has_changes or (final.sequences and not final.is_read_only):
             self._commit_without_writes(gid if can_prepare else "", final)
         else:
+            # There is no entry whose epoch would be checked. With a wrong clock, a DELETE that has found no row on a
+            # deposed primary would be acknowledged and lost (rule: read leases).
+            if self.has_write_statement:
+                self.router.confirm(accepts_lease=False)
             self._commit_unchanged(gid if can_prepare and self.ran_code else self._gid)
 
     def _run_preparing(self, gid: str, sql: str) -> list[list[Any]]:

@@ -312,13 +312,26 @@ def test_the_fingerprint_of_a_new_table_does_not_depend_on_the_time_zone(cluster
 
 
 @pytest.mark.parametrize("sql", ["SELECT pg_advisory_xact_lock(1)", "SELECT 1"])
-def test_a_deposed_server_that_does_not_know_it_grants_no_advisory_lock_and_soon_no_read(cluster, monkeypatch, sql):
+def test_a_deposed_server_that_does_not_know_it_grants_no_advisory_lock_and_no_read(cluster, monkeypatch, sql):
     old, follower, new = cluster.hosts
     follower.run("BEGIN")
     with monkeypatch.context() as patched:
         patched.setattr(old, "catch_up", lambda: None)  # its node is down
         cluster.elect(new)
-    follower.interceptor.router.confirmed_at -= 0 if "advisory" in sql else 1
+    with pytest.raises(TransactionConflict, match="has become the primary"):
+        follower.run(sql)
+    follower.run("ROLLBACK")
+
+
+@pytest.mark.parametrize("sql", ["SELECT pg_advisory_xact_lock(1)", "DELETE FROM worded WHERE false; COMMIT"])
+def test_neither_a_lock_nor_a_write_that_changes_nothing_relies_on_a_lease(cluster, monkeypatch, sql):
+    old, follower, new = cluster.hosts
+    follower.run("BEGIN")
+    monkeypatch.setattr(follower, "confirm_primary", lambda epoch=cluster.epoch: epoch)  # by a wrong clock
+    with monkeypatch.context() as patched:
+        patched.setattr(old, "catch_up", lambda: None)  # its node is down
+        cluster.elect(new)
+    follower.run("SELECT 1")
     with pytest.raises(TransactionConflict, match="has become the primary"):
         follower.run(sql)
     follower.run("ROLLBACK")

@@ -11,7 +11,6 @@ from psycopg import sql as composition
 
 from raftlog.backends.postgresql.locks import gate
 from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
-from raftlog.runtime import clock
 from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running
 from tests.waiting import wait_until
@@ -236,10 +235,10 @@ def test_so_does_one_of_the_stock_backend(cluster):
 
 def test_a_function_gets_no_lock_from_a_deposed_server(cluster, follower, monkeypatch):
     follower.run("BEGIN")
+    monkeypatch.setattr(follower, "confirm_primary", lambda epoch=cluster.epoch: epoch)  # by a wrong clock
     with monkeypatch.context() as patched:
         patched.setattr(cluster.primary, "catch_up", lambda: None)  # its node is down
         cluster.elect(follower)
-    monkeypatch.setattr(follower.interceptor.router, "confirmed_at", clock.monotonic())
     with pytest.raises(OperationalError):
         follower.run("SELECT take()")
 
