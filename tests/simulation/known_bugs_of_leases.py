@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.consensus import read_leases, request_vote, timeout_now, timing
+from raftlog.consensus import leases, read_leases, request_vote, timeout_now, timing
 from raftlog.consensus.messages import LeaseGrant
 from raftlog.consensus.progress import Progress
 from raftlog.consensus.server_state import ServerState
@@ -116,7 +116,7 @@ def _lease_counts_from_grant() -> list[Patch]:
 )
 def _grant_outlasts_leader() -> list[Patch]:
     def grant(state: ServerState, *arguments: Any) -> LeaseGrant | None:
-        end = inf if read_leases.lease_end(state) > -inf else -inf
+        end = inf if leases.lease_end(state) > -inf else -inf
         with patched(read_leases, "lease_end", lambda state: end):
             return original(state, *arguments)
 

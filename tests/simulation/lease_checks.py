@@ -24,10 +24,10 @@ LONGEST_STALL: Final = 4.0
 
 
 class _Stall(NamedTuple):
-    """A majority has had the entry `index` since the virtual time `since`, and the leader has not committed it."""
+    """A majority has had the first uncommitted entry since the virtual time `since`."""
 
     term: int
-    index: int
+    first_index: int
     since: float
 
 
@@ -71,15 +71,15 @@ class LeaseChecks:
         if raft.leadership is None:
             return
         stall = self._stalls.get(node.node_id)
-        if stall is not None and stall.term == raft.current_term and stall.index > raft.commit_index:
+        if stall is not None and stall.term == raft.current_term and stall.first_index > raft.commit_index:
             seconds = now - max(stall.since, node.paused_until, node.busy_until)
             if seconds > LONGEST_STALL * raft.settings.vote_hold:
-                text = f"a majority has had entry {stall.index} for {seconds:.2f} s, and {node.node_id} still waits"
+                text = f"a majority has had entry {stall.first_index} for {seconds:.2f} s; {node.node_id} still waits"
                 raise Violation("commits resume", text)
         matches = {peer: each.match_index for peer, each in raft.progress.items() if not each.recovery_id}
         index = majority_value(raft.configuration, matches | {node.node_id: raft.log.stable_index}, 0)
         if index <= raft.commit_index or not raft.leadership.granted_leases:
             self._stalls.pop(node.node_id, None)
-        elif stall is None or stall.term != raft.current_term or stall.index <= raft.commit_index:
+        elif stall is None or stall.term != raft.current_term or stall.first_index <= raft.commit_index:
             self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now)
             self._simulation.count("commits that wait for a holder")

@@ -10,7 +10,7 @@ import itertools
 import statistics
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from raftlog.testing.processes import ProcessCluster
 from tests.torture.clients import Launch
@@ -29,7 +29,7 @@ class FreshReads(Workload):
     """Plain queries of busy and of rarely written tables on every host. None may miss an acknowledged write."""
 
     settings = {"PROPOSAL_TIMEOUT": 3.0}
-    kinds = (
+    kinds: ClassVar[tuple[str, ...]] = (
         *KILLS,
         *("pause", "pause_leader", "pause_client"),
         *("isolate", "isolate_leader", "deaf", "flapping"),
