@@ -342,12 +342,7 @@ class StatementInterceptor(Transaction):
     def _inside(self, call: Call) -> None:
         info = call.info
         self.raise_if_dead()
-        if self.state is not State.OPEN:
-            self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
-        elif self.session.has_lock:  # a new primary may have granted it to another
-            self.confirm_lock()
-        else:
-            self.router.confirm()
+        self._open_or_confirm(info)
         self.has_write_statement |= info.kind in (StatementKind.WRITE, StatementKind.CODE)
         self.prevents_prepare |= getattr(call.cursor, "withhold", False)  # psycopg adds DECLARE … WITH HOLD later
         if self.session.status is TransactionStatus.INERROR:
@@ -367,6 +362,14 @@ class StatementInterceptor(Transaction):
         has_first_lock = Effect.LOCK in self.session_effects and not self.session.has_lock  # perhaps from a function
         if has_first_lock or any("advisory" in name for name in info.calls):  # it guards things outside the database
             self.confirm_lock()
+
+    def _open_or_confirm(self, info: StatementInfo) -> None:
+        if self.state is not State.OPEN:
+            self.ensure_open(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
+        elif self.session.has_lock:  # a new primary may have granted it to another
+            self.confirm_lock()
+        else:
+            self.router.confirm()
 
     def _change_session(self, call: Call) -> None:
         info = call.info
