@@ -98,11 +98,11 @@ class Progress:
     lease_match_index: int = 0
     # Whether the last message to it had a grant.
     is_granted_lease: bool = False
-    # By how many seconds it delays commits as a holder, smoothed; until when it gets no lease for that reason; and how
-    # often in a row that has happened.
+    # By how many seconds it delays commits as a holder, smoothed; and until when, and for how many seconds, it has
+    # last been refused a lease for that reason.
     commit_delay: float = 0.0
     lease_withheld_until: float = -inf
-    leases_withheld: int = 0
+    lease_withheld_for: float = 0.0
 
     # A future voter catches up in rounds (membership.py). The current round ends at this index (0: none has
     # begun) and began at this time. `is_caught_up`: the last one was short enough.

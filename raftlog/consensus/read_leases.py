@@ -32,10 +32,11 @@ from raftlog.consensus.messages import AppendEntriesResponse, LeaseGrant, LeaseR
 from raftlog.consensus.progress import Progress, ProgressState
 from raftlog.consensus.server_state import GrantedLease, ServerState
 
-# A holder loses its lease if, on average, it delays commits by more seconds than this beyond a majority's answers.
+# A holder loses its lease if it delays the average commit by more than these seconds plus the shortest round trip.
+# That rises when all hosts are overloaded, which is the worst time to make each query ask the leader.
 MAX_DELAY: Final = 0.025
-DELAY_GAIN: Final = 1 / 8  # the weight of the newest delay in that average
-MAX_BACKOFF_DOUBLINGS: Final = 6
+DELAY_GAIN: Final = 1 / 32  # the weight of the newest delay in that average
+MAX_BACKOFF_DOUBLINGS: Final = 8
 MAX_LAG: Final = 256  # entries by which a follower may be behind when it gets a lease
 
 # The holder
@@ -230,11 +231,16 @@ def _count_delay(state: ServerState, peer: str, lease: GrantedLease, now: float)
     if progress is None or now < progress.lease_withheld_until:
         return
     progress.commit_delay += DELAY_GAIN * (delay - progress.commit_delay)
-    if is_stuck or progress.commit_delay > MAX_DELAY:
-        seconds = state.settings.stabilization_period * (1 << min(progress.leases_withheld, MAX_BACKOFF_DOUBLINGS))
-        progress.lease_withheld_until = now + seconds
-        progress.leases_withheld += 1
-        progress.commit_delay = MAX_DELAY  # so that one more slow answer ends its next lease
-        state.events.append(LeaseWithheld(state.current_term, peer, delay, seconds))
-    elif progress.commit_delay < MAX_DELAY / 2:
-        progress.leases_withheld = 0
+    limit = MAX_DELAY + min(each.round_trip or 0.0 for each in state.progress.values())
+    if is_stuck or progress.commit_delay > limit:
+        _withhold(state, peer, progress, delay, now)
+        progress.commit_delay = limit / 2
+
+
+def _withhold(state: ServerState, peer: str, progress: Progress, delay: float, now: float) -> None:
+    """The pause doubles unless the holder has kept up for twice as long as the last one."""
+    first, last = 2 * state.settings.vote_hold, progress.lease_withheld_for
+    is_repeated = now < progress.lease_withheld_until + 2 * last
+    seconds = min(2 * last, first * (1 << MAX_BACKOFF_DOUBLINGS)) if is_repeated else first
+    progress.lease_withheld_until, progress.lease_withheld_for = now + seconds, seconds
+    state.events.append(LeaseWithheld(state.current_term, peer, delay, seconds))

@@ -25,8 +25,7 @@ class RaftSettings:
     read_lease: bool = False
     # A future voter's promotion is abandoned if it makes no progress for this long.
     catch_up_timeout: float = 30.0
-    # A leader hands over to a server of higher priority once that has been ready to lead for this time. A slow
-    # follower gets no read lease for at least as long.
+    # A leader hands over to a server of higher priority once that has been ready to lead for this time.
     stabilization_period: float = 5.0
     # Limits of one AppendEntries. A single entry may be larger.
     max_append_bytes: int = 256 * 1024

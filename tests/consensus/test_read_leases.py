@@ -227,7 +227,7 @@ def test_a_configuration_is_committed_only_once_all_leases_have_ended():
 def test_a_holder_that_answers_but_stores_nothing_loses_its_lease(three):
     three.full_disks.add("c")
     assert commit_time(three) < HOLD
-    three.run(2.0)
+    three.run(0.5)
     assert holders(three) == "ab"
     assert commit_time(three) == 0
 
@@ -245,12 +245,21 @@ def slow_commit(cluster, seconds):
 
 
 def test_a_slow_holder_loses_its_lease_for_longer_each_time(three):
-    waits = [slow_commit(three, 0.09) for _ in range(200)]  # for twenty seconds
-    assert 3 <= sum(waits) <= 8
+    waits = [slow_commit(three, 0.19) for _ in range(150)]  # for thirty seconds
+    assert sum(waits) < 25
     withheld = [each for each in three.events["a"] if isinstance(each, LeaseWithheld)]
-    assert [(each.node_id, each.seconds) for each in withheld] == [("c", 5.0), ("c", 10.0), ("c", 20.0)]
-    three.run(20.0, step=0.05)
+    assert [(each.node_id, each.seconds) for each in withheld] == [("c", 1 << doublings) for doublings in range(5)]
+    three.run(50.0, step=0.05)
     assert holders(three) == "abc"
+    slow_commit(three, 0.3)
+    assert three.events["a"][-1].seconds == 1
+
+
+def test_a_holder_keeps_its_lease_if_the_others_are_slow_too(three):
+    for _ in range(60):
+        for progress in three.rafts["a"].progress.values():
+            progress.round_trip = 4 * MAX_DELAY
+        assert slow_commit(three, 2 * MAX_DELAY)
 
 
 def test_a_holder_keeps_its_lease_if_it_is_slow_only_now_and_then(three):
