@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from contextlib import closing
 from typing import Any, Final
 
 import msgspec
@@ -46,6 +45,8 @@ class ActivityMonitor(Component):
         # By program: when it last reported, its activities that are not over, and the causes found for those.
         self._processes: dict[str, tuple[float, list[Activity], Causes]] = {}
         self._recent: list[Activity] = []  # the slowest waits that are over
+        # The thread keeps its connection while there are slow waits. A new one for each check would add to an overload.
+        self._is_connected = False
         self.add_thread("activity", self._main)
 
     @request(REPORT_REQUEST)
@@ -126,8 +127,14 @@ class ActivityMonitor(Component):
         return None, ""
 
     def _main(self, set_status: SetStatus) -> None:
+        try:
+            self._explain_until_stopped(set_status)
+        finally:
+            self._disconnect()
+
+    def _explain_until_stopped(self, set_status: SetStatus) -> None:
         set_status("waiting for a slow wait")
-        while self.wait_for_work():
+        while self.wait_for_work(CURRENT_FOR if self._is_connected else None):
             set_status("explaining waits")
             if waits := [each for each, _ in self._current() if each.event and not each.reason]:
                 found = {(each.owner, each.id): cause for each, cause in zip(waits, self._explain(waits), strict=True)}
@@ -139,6 +146,8 @@ class ActivityMonitor(Component):
                     if cause[1] != COMMITTING or causes.get(each.id, (None, ""))[0] is not WaitEvent.LOCK:
                         causes[each.id] = cause
                 self.stopping.wait(REPORT_INTERVAL)
+            else:
+                self._disconnect()
             set_status("waiting for a slow wait")
 
     def _explain(self, waits: list[Activity]) -> list[tuple[WaitEvent, str]]:
@@ -170,12 +179,18 @@ class ActivityMonitor(Component):
         if not pids:
             return {}
         try:
-            with closing(connections[self._alias]) as connection, transaction.atomic(self._alias):
-                cursor = connection.cursor()
+            self._is_connected = True
+            with transaction.atomic(self._alias), connections[self._alias].cursor() as cursor:
                 cursor.execute(_BLOCKERS, [pids])
                 return dict(cursor.fetchall())
         except (Error, RaftlogError):
+            self._disconnect()
             return {}
+
+    def _disconnect(self) -> None:
+        if self._is_connected:
+            self._is_connected = False
+            connections[self._alias].close()
 
 
 def _unix_time() -> float:
