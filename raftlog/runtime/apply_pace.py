@@ -1,4 +1,4 @@
-"""Decide when to apply committed entries: immediately if a local caller is waiting, otherwise every 60 ms.
+"""Decide when to apply committed entries: immediately if a local caller is waiting, otherwise every 100 ms.
 
 Batching pays because a database transaction costs several times as much as an additional entry within it. A
 reader of the change feed counts as a waiting caller.
@@ -12,7 +12,7 @@ from typing import Final
 
 from raftlog.consensus.log import RaftLog
 
-WITHOUT_CALLERS: Final = 0.060  # seconds between two batches that no caller waits for
+WITHOUT_CALLERS: Final = 0.1  # seconds between two batches that no caller waits for
 LONG: Final = 1.0  # seconds after which a batch counts as long
 AFTER_LONG: Final = 10.0  # seconds that a node may need for the entries that have queued up behind a long batch
 
