@@ -216,6 +216,7 @@ class TransactionApplier(BaseApplier):
         try:
             with self.cursor.transaction():
                 yield
+                self.merged.flush()
         except BaseException:
             self.merged = MergedSteps(self.cursor, self.rows)
             with suppress(psycopg.OperationalError):  # the connection is lost
