@@ -29,6 +29,8 @@ CREATE FUNCTION audit() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM log_i
 CREATE TRIGGER audit BEFORE INSERT ON audited FOR EACH ROW EXECUTE FUNCTION audit()"""
 WRITE = "INSERT INTO item VALUES (1)"
 LOCK = "SELECT pg_advisory_lock(7)"
+# Other test processes take the same lock in their own databases.
+IS_LOCKED = "SELECT FROM pg_locks, pg_database WHERE oid = database AND objid = 7 AND datname = current_database()"
 SLOW = "SELECT count(*) FROM generate_series(1, 100000) AS a, generate_series(1, 100000) AS b"
 
 
@@ -46,7 +48,7 @@ def cluster(shared, django_db_blocker):
         yield shared
         for host in shared.hosts:
             host.connection.close()
-        wait_until(lambda: not directly(shared, "SELECT FROM pg_locks WHERE objid = 7"), "the lock is released")
+        wait_until(lambda: not directly(shared, IS_LOCKED), "the lock is released")
 
 
 @pytest.fixture
@@ -139,7 +141,7 @@ def test_an_unlock_is_not_repeated_on_the_next_primary(cluster, follower, monkey
     follower.run(LOCK)
 
     def read_index():
-        if cluster.primary is not follower and not directly(cluster, "SELECT FROM pg_locks WHERE objid = 7"):
+        if cluster.primary is not follower and not directly(cluster, IS_LOCKED):
             cluster.elect(follower)
         return 0
 
