@@ -182,13 +182,15 @@ def test_a_host_that_alone_rejects_an_entry_is_named_and_catches_up_once_it_is_f
 
 def test_a_caller_waits_beyond_its_time_limit_while_its_committed_entry_is_applied(site):
     node = site.cluster["b"]
+    notify = "run('NOTIFY slow')" if site.server else ""  # otherwise only the primary would have to apply it
     code = (
+        "from django.db import transaction\n"
         "from tests.processes.gate.views import *\n"
         "from raftlog.client.node_log import log_for\n"
         "run('UPDATE ungated SET name = %s', 'before')\n"
         "log_for('default').timeout = 1.0\n"
         "print('proposing'), input()\n"
-        "ENTRIES['transaction']('slow')"
+        f"with transaction.atomic(): ENTRIES['transaction']('slow'); {notify}"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([*node.command, "shell", "-v", "0", "-c", code], env=node.environment, **pipes) as caller:
@@ -200,6 +202,17 @@ def test_a_caller_waits_beyond_its_time_limit_while_its_committed_entry_is_appli
         assert caller.wait(BOUND) == 0
     site.assert_in_sync()
     assert site.has_row("slow")
+
+
+def test_a_commit_on_postgresql_does_not_wait_for_its_own_host(site):
+    if not site.server:
+        pytest.skip("SQLite has no primary")
+    site.set_gate("b", WAITS)
+    assert site.write("b", "transaction", "early") == "ok"
+    assert not site.sql("b", "SELECT 1 FROM gated WHERE name = 'early'")
+    site.set_gate("b", OPEN)
+    site.assert_in_sync()
+    assert site.has_row("early")
 
 
 @pytest.mark.parametrize("kind", ["transaction", "command"])
