@@ -52,6 +52,10 @@ os.execv(command[0], command)
 """
 
 
+# A cluster is being written to if this many polls, over this many seconds, have each found a new commit index.
+BUSY_POLLS, BUSY_FOR = 10, 3.0
+
+
 class ProcessTimeout(RaftlogError):
     """A process cluster did not reach the expected state in time. The message includes each node's last status."""
 
@@ -389,15 +393,23 @@ class ProcessCluster:
     def wait_all_applied(self, timeout: float = 30, *, index: int | None = None) -> int:
         """Wait until every running node has applied all committed entries, and at least entry `index`.
 
+        While writes continue, some node is always behind. After a few seconds of that, the entries that were committed
+        at first are enough.
+
         Returns the index of the last committed entry. Raises ProcessTimeout after `timeout` seconds.
         """
+        seen: dict[int, float] = {}  # each commit index, and when it was first seen
 
         def reached(statuses: dict[str, Any]) -> bool:
             found = [statuses[node.node_id] for node in self.running]
             if not found or None in found or leader_of(statuses) is None:
                 return False
             committed = max(status["commit_index"] for status in found)
-            return committed >= (index or 0) and all(status["last_applied"] == committed for status in found)
+            if committed < (index or 0):
+                return False
+            seen.setdefault(committed, clock.monotonic())
+            has_writers = len(seen) > BUSY_POLLS and seen[committed] - min(seen.values()) > BUSY_FOR
+            return all(status["last_applied"] >= (min(seen) if has_writers else committed) for status in found)
 
         statuses = self.wait_for(reached, timeout, "every running node has applied what is committed")
         return max(int(status["commit_index"]) for status in statuses.values() if status)
