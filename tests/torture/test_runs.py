@@ -154,9 +154,9 @@ def test_a_planted_bug_is_found(directory, name):
     arguments, violation = PLANTED[name]
     for seed in range(6):
         report = report_of(start(directory, f"--minutes 0.1 --nodes 3 --mutation {name} --workload {arguments}", seed))
-        if report["violations"]:
+        if found := [text for text in report["violations"] if re.search(violation, text)]:
             break
-    assert [text for text in report["violations"] if re.search(violation, text)], report["violations"]
+    assert found, report["violations"]
 
 
 @pytest.mark.long("torture")
