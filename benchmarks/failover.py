@@ -122,8 +122,9 @@ def outage_of_holder(cluster: ProcessCluster) -> float:
         clock.sleep(WARM_UP)
         struck = clock.monotonic()
         holder.kill()
-        # A write that began while the signal was on its way may still have had the holder's answer.
-        return max(prober.first_begun_after(struck), prober.first_begun_after(struck)) - struck
+        # A write that began while the signal was on its way may still have had the holder's answer, so skip it.
+        prober.first_begun_after(struck)
+        return prober.first_begun_after(struck) - struck
     finally:
         prober.stop()
         leader.kill()  # or it would withhold the next lease from this follower
