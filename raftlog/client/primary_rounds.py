@@ -5,8 +5,8 @@ As in read_rounds.py, callers that arrive together share one request to the node
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import lru_cache
-from types import SimpleNamespace
 from typing import Any
 
 from raftlog.client import effects
@@ -18,9 +18,9 @@ from raftlog.runtime import forks
 class PrimaryRounds(ReadRounds):
     """Sends `proposer.confirm_primary()` instead of `read()`, so the `up_to` of each answer is an epoch, or 0."""
 
-    def __init__(self, proposer: Any) -> None:
-        requests: Any = SimpleNamespace(read=proposer.confirm_primary)
-        super().__init__(requests)
+    def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        proposer: Any = self.proposer
+        proposer.confirm_primary(timeout, done)
 
     def _answered(self, request: _Request, index: int, reason: str) -> None:
         self._send(self._end(request, not_confirmed(reason) if reason else Confirmed(index, request.as_of)))
