@@ -335,7 +335,7 @@ def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it
 
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority(count, monkeypatch):
-    """The leader's lease is no proof, because a write that changes nothing would then depend on a clock."""
+    """The leader's lease is not a proof, because a write that changes nothing would then depend on a clock."""
     monkeypatch.setattr("tests.runtime.cluster.RaftSettings", partial(RaftSettings, read_lease=True))
     with Cluster(count) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
@@ -348,7 +348,7 @@ def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority
 
 @pytest.mark.parametrize(("count", "has_written"), [(3, True), (3, False), (5, True)])
 def test_a_grant_at_an_entry_that_is_newer_than_its_claim_needs_no_heartbeat_round(count, has_written):
-    """The second claim is the leader's own or, with five nodes, one whose node is no majority with the leader."""
+    """The second claim is the leader's own or, with five nodes, one whose node forms no majority with the leader."""
     with Cluster(count) as cluster, ThreadPoolExecutor() as pool:
         leader, (first, second, *_) = cluster.leader(), cluster.followers()
         mine = take(cluster, first, MINE)

@@ -21,7 +21,7 @@ from tests.simulation.workload import configure_django
 
 @mutation(
     "lease-survives-timeout-now",
-    "a leader goes on reading by its lease after it sent TimeoutNow",
+    "a leader continues to read by its lease after it sent TimeoutNow",
     fault="hand-over-too-late",
 )
 def _lease_survives_timeout_now() -> list[Patch]:
