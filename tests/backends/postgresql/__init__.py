@@ -195,6 +195,12 @@ class Database(Running):
         self.replica.close()
 
 
+def require_prepared_transactions(connection) -> None:
+    """Skip the test unless this psycopg connection's server can prepare transactions, which is not the default."""
+    if connection.execute("SHOW max_prepared_transactions").fetchall() == [("0",)]:
+        services.missing("the PostgreSQL server has max_prepared_transactions = 0; set it to 100")
+
+
 class Host(Running):
     """An application, and a node that applies the log on a connection of its own. It is its own TransactionLog."""
 

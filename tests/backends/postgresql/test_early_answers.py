@@ -68,6 +68,7 @@ class PrimaryNode(ApplyProgress):
 @pytest.fixture
 def primary(django_db_blocker):
     with django_db_blocker.unblock(), started() as node:
+        postgresql.require_prepared_transactions(node.other)
         yield PrimaryNode(node)
 
 

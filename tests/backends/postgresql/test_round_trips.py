@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from raftlog.backends import large_statements
 from raftlog.backends.postgresql import single_write
 from raftlog.state_machine.transactions.write_set import Replay, decode_write_set
-from tests.backends.postgresql import SCHEMA, Cluster, connect
+from tests.backends.postgresql import SCHEMA, Cluster, connect, require_prepared_transactions
 from tests.waiting import wait_until
 
 ADD = "UPDATE worded SET n = n + 1 WHERE word = %s"
@@ -25,6 +25,7 @@ WRITES = [
 @pytest.fixture(scope="module")
 def shared(django_db_blocker):
     with django_db_blocker.unblock(), closing(Cluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as made:
+        require_prepared_transactions(made.primary.replica.connection)
         yield made
 
 
