@@ -96,14 +96,17 @@ class Wait:
     """A context manager around one wait. A wait inside another one counts as part of that.
 
     `event` and `subjects` are as in Activity. Another thread calls `holder`, which says who has the lock, if known.
+    `request` is that of this thread, if the caller already knows it.
     """
 
-    def __init__(self, event: WaitEvent | None, *subjects: str, holder: Callable[[], str] = str) -> None:
+    def __init__(
+        self, event: WaitEvent | None, *subjects: str, holder: Callable[[], str] = str, request: object = None
+    ) -> None:
         self.event, self.id = event, next(_ids)
         self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets it
         self.check: Callable[[], None] | None = None  # the reporter calls it every REPORT_INTERVAL
         self._subjects, self._holder = subjects, holder
-        self._request = in_flight.current_request()
+        self._request = request or in_flight.current_request()
         self._began_at = clock.monotonic()
 
     def __enter__(self) -> Self:

@@ -18,6 +18,7 @@ from raftlog.backends.postgresql.interceptor import CLOSED, StatementInterceptor
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.watched import WatchedConnection
+from raftlog.client import in_flight
 from raftlog.client.exceptions import NotReplicable
 from raftlog.client.waits import Wait, WaitEvent
 
@@ -162,7 +163,8 @@ class Connection(WatchedConnection):
                 interceptor.router.keep_busy(interceptor.local)
         if self.watch is None:
             return super().wait(gen, *arguments, **keywords)
-        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid)):
+        request = in_flight.current_request(checks_urlconf=False)  # the transaction has done that when it began
+        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid), request=request):
             return super().wait(gen, *arguments, **keywords)
 
     def _check_open(self) -> None:

@@ -32,6 +32,7 @@ from raftlog.runtime import clock
 CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views
 MAX_DATABASES: Final = 16  # a test process sees many
 FIRST_OWN_OID: Final = 16_384
+_STATUSES: Final = {status.value: status for status in TransactionStatus}  # calling the enum is ten times slower
 
 # Whether the session has used temporary objects, has an advisory lock, and has other objects that cannot be copied.
 # The cursor of an iterator() does not count, because only the Python object that has declared it fetches from it.
@@ -99,7 +100,7 @@ class Session:
 
     @property
     def status(self) -> TransactionStatus:
-        return TransactionStatus(self.connection.pgconn.transaction_status)
+        return _STATUSES[self.connection.pgconn.transaction_status]
 
     @property
     def is_pinned(self) -> bool:
@@ -186,6 +187,8 @@ class Session:
 
     def adapt(self, adapters: AdaptersMap) -> AdaptersMap:
         """Return adapters for this server, given some that have the OIDs of any server for the project's own types."""
+        if max(adapters._loaders[0], default=0) < FIRST_OWN_OID:
+            return adapters
         moved: dict[int, int] = {}
         for info in filter(None, (adapters.types.get(oid) for oid in adapters._loaders[0] if oid >= FIRST_OWN_OID)):
             if info.name not in self._oids and (rows := settings.query(self.cursor, _OIDS, info.name)):

@@ -205,12 +205,14 @@ class Transaction(BaseTransaction):
     @contextmanager
     def request(self) -> Iterator[None]:
         """Wrap a request from the application, and convert the errors after which it may retry into conflicts."""
-        with self.internal():
-            try:
-                yield
-            except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
-                self._on_error(error)
-                raise
+        self.internal_depth += 1
+        try:
+            yield
+        except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
+            self._on_error(error)
+            raise
+        finally:
+            self.internal_depth -= 1
 
     def _on_error(self, error: Exception) -> None:
         if isinstance(error, errors.SerializationFailure):
