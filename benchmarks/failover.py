@@ -19,9 +19,9 @@ from benchmarks.load import payload_maker, quantile
 from benchmarks.nodes import TIMEOUT, started
 from benchmarks.output import describe_machine, parser_for, print_table, tell
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, Outcome
+from raftlog.raft.server.ports import APPLIED, Outcome
 from raftlog.testing.processes import NodeProcess, ProcessCluster
+from raftlog.utils import clock
 
 WARM_UP: Final = 0.3  # seconds of writes before the leader goes
 PAUSE: Final = 0.002  # seconds between two writes: the client is not to compete with the election for the machine

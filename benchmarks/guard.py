@@ -32,7 +32,7 @@ from benchmarks.load import (
     sync_of_a_small_append,
 )
 from benchmarks.nodes import node_cpu, started
-from raftlog.runtime.ports import Proposer
+from raftlog.raft.server.ports import Proposer
 
 RECORDED = Path(__file__).with_name("guard.json")
 COLLAPSED = 0.5  # of the recorded ratio

@@ -19,12 +19,12 @@ from pathlib import Path
 import msgspec
 from websockets.sync.client import ClientConnection, connect
 
-from raftlog.consensus.entries import COMMAND, client_payload
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, Outcome, Proposer
-from raftlog.storage.filesystem import RealFileSystem
+from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.raft.server.ports import APPLIED, Outcome, Proposer
 from raftlog.testing.processes import free_ports
+from raftlog.utils import clock
 
 TIMEOUT = 20.0  # seconds for one proposal
 MESSAGE_BYTES = 256

@@ -12,6 +12,7 @@ from benchmarks.processes import cpu_seconds
 from raftlog.testing.processes import ProcessCluster
 
 SETTINGS = "benchmarks.site.settings"
+LOG_ONLY_SETTINGS = "benchmarks.log_only.settings"
 TIMEOUT = 60.0  # seconds
 
 
@@ -19,8 +20,9 @@ TIMEOUT = 60.0  # seconds
 def started(directory: Path, count: int = 3, machine: Literal["log", "database"] = "log") -> Iterator[ProcessCluster]:
     """Run `count` nodes with fsync on, and wait for a leader. With the machine "log", the nodes apply nothing."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
-    options = {"CLUSTER": "bench", "STATE_MACHINE": machine, "PROPOSAL_TIMEOUT": 20}
-    with ProcessCluster(count, directory, settings_module=SETTINGS, options=options) as cluster:
+    options = {"CLUSTER": "bench", "PROPOSAL_TIMEOUT": 20}
+    settings = SETTINGS if machine == "database" else LOG_ONLY_SETTINGS
+    with ProcessCluster(count, directory, settings_module=settings, options=options) as cluster:
         cluster.start()
         leader = cluster.wait_for_leader(TIMEOUT)
         if machine == "database":

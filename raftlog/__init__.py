@@ -2,8 +2,8 @@
 
 It has the exceptions that applications commonly catch. All others are in `raftlog.exceptions`.
 
-Names are imported on first use (PEP 562), so that `raftlog.consensus`, `raftlog.storage` and `raftlog.runtime` can be
-imported without Django. All of them can be imported before the app registry is ready.
+Names are imported on first use (PEP 562), so that the Raft packages can be imported without Django.
+All of them can be imported before the app registry is ready.
 """
 
 import importlib
@@ -41,18 +41,19 @@ __all__ = [
 
 if TYPE_CHECKING:
     from raftlog import exceptions as exceptions
-    from raftlog.client.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
-    from raftlog.client.command import command
-    from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
-    from raftlog.client.follow import follow_changes
-    from raftlog.client.idempotent import idempotent
-    from raftlog.client.outcome import aoutcome, outcome
+    from raftlog.apply.applying import is_applying
     from raftlog.client.reads import linearizable, max_staleness
     from raftlog.client.retry import retry_on_conflict
+    from raftlog.commands.context import CommandContext
+    from raftlog.commands.decorator import command
+    from raftlog.commands.idempotent import idempotent
+    from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.contrib.leader import only_on_leader
     from raftlog.contrib.locks import lock, semaphore
     from raftlog.exceptions import CommandFailed, IdempotencyKeyReused, NotProposed, OutcomeUnknown, RaftlogError
-    from raftlog.state_machine.commands.context import CommandContext, is_applying
+    from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
+    from raftlog.feed.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
+    from raftlog.feed.follow import follow_changes
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this module.
     def __getattr__(name):
@@ -66,14 +67,15 @@ else:
 
 # Where each name is defined. Those that are not listed come from raftlog.exceptions.
 _EXPORTS = {
-    "client.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
-    "client.command": ("command",),
-    "client.follow": ("follow_changes",),
-    "client.idempotent": ("idempotent",),
-    "client.outcome": ("aoutcome", "outcome"),
+    "apply.applying": ("is_applying",),
     "client.reads": ("linearizable", "max_staleness"),
     "client.retry": ("retry_on_conflict",),
+    "commands.context": ("CommandContext",),
+    "commands.decorator": ("command",),
+    "commands.idempotent": ("idempotent",),
+    "commands.outcome": ("aoutcome", "outcome"),
     "contrib.leader": ("only_on_leader",),
     "contrib.locks": ("lock", "semaphore"),
-    "state_machine.commands.context": ("CommandContext", "is_applying"),
+    "feed.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
+    "feed.follow": ("follow_changes",),
 }

@@ -9,7 +9,7 @@ from django.apps import AppConfig
 from django.db.models.signals import pre_migrate
 
 if TYPE_CHECKING:
-    from raftlog.runtime.ports import Proposer
+    from raftlog.raft.server.ports import Proposer
 
 
 class RaftlogConfig(AppConfig):
@@ -18,12 +18,13 @@ class RaftlogConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        from raftlog import checks, conf, loggers, package_checks, program  # noqa: F401  (this registers the checks)
+        from raftlog import conf
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
+        from raftlog.checks import packages  # noqa: F401  (this registers the checks)
         from raftlog.client import in_flight, propose
-        from raftlog.runtime import forks
-        from raftlog.state_machine.commands import registry
+        from raftlog.commands import registry
+        from raftlog.utils import forks, loggers, program
 
         loggers.keep_enabled()
         conf.hide_from_error_reports()

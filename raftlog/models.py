@@ -2,7 +2,7 @@
 
 from django.db import models
 
-from raftlog.state_machine.metadata.tables import AppliedIndex, IdempotencyKey
+from raftlog.apply.metadata.tables import AppliedIndex, IdempotencyKey
 
 __all__ = ["AppliedIndex", "Cluster", "IdempotencyKey", "ReplicatedModel"]
 

@@ -18,9 +18,9 @@ from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.db import connections
 from django.db.utils import load_backend
 
-from raftlog.aliases import same_database
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.conf import ENGINE_BASE_SETTINGS
+from raftlog.conf.aliases import same_database
 
 _APPS = ("raftlog", "raftlog.contrib.locks")  # `raft only-on-leader` and `raft lock` need the second
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"

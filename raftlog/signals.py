@@ -7,18 +7,18 @@ from typing import Any
 
 from django.dispatch import Signal
 
-from raftlog.log_fields import log_fields
+from raftlog.utils.log_fields import log_fields
 
 divergence_found = Signal()
 """Sent once on a node whose database differs from the majority's, by the thread that detected it.
 
-The sender is the node. Argument: `divergence` (a `raftlog.fingerprints.differences.Divergence`).
+The sender is the node. Argument: `divergence` (a `raftlog.operations.divergence.differences.Divergence`).
 """
 
 damage_found = Signal()
 """Sent by the scrubber thread once for each corruption that it finds in the node's directory.
 
-The sender is the node. Argument: `finding` (a `raftlog.storage.verify.Finding`).
+The sender is the node. Argument: `finding` (a `raftlog.raft.log.verify.Finding`).
 """
 
 rows_changed = Signal()

@@ -15,7 +15,7 @@ from tests.startup import STARTUP
 pytest_plugins = ["tests.tiers"]
 
 LONGEST = (
-    "tests/backup/test_killed.py",
+    "tests/operations/backup/test_killed.py",
     "tests/browser/test_room.py",
     "tests/processes/test_disaster.py",
     "tests/processes/test_failures.py",
@@ -26,7 +26,7 @@ LONGEST = (
     "tests/simulation/test_sql.py",
     "tests/snapshots/test_pull.py",
     "tests/torture/test_runs.py",
-    "tests/transport/",
+    "tests/raft/transport/",
 )
 
 

@@ -8,7 +8,7 @@ INSTALLED_APPS = [
     "raftlog.contrib.sequences",
     "raftlog.contrib.locks",
     "demo_site.bank",
-    "tests.state_machine.warehouse",
+    "tests.apply.warehouse",
 ]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
 USE_TZ = True

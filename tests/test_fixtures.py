@@ -8,7 +8,7 @@ from django.apps import apps
 from django.core.management import call_command
 from django.db import connection
 
-from raftlog.state_machine.metadata.tables import AppliedIndex, ensure_tables
+from raftlog.apply.metadata.tables import AppliedIndex, ensure_tables
 
 INTERNAL = ("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult")
 
@@ -39,7 +39,7 @@ def test_a_fixture_neither_holds_nor_changes_raftlogs_own_rows(no_tables, option
     AppliedIndex.objects.update(applied_index=7)
     Account.objects.bulk_create([Account(name="Ada", balance=1, paid_in=1)])
     rows = dumped(*option)
-    assert not {row["model"] for row in rows} & {"raftlog.appliedindex", "raftlog.cluster"}
+    assert not {row["model"] for row in rows} & {"raftlog.appliedindex", "raftlog.operations.status"}
     fixture = tmp_path / "all.json"
     fixture.write_text(json.dumps(rows))
     AppliedIndex.objects.update(applied_index=9)  # the node has applied more entries since

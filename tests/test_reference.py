@@ -3,9 +3,9 @@
 import re
 from pathlib import Path
 
-from raftlog import checks, conf, package_checks
-from raftlog.backends import migration_checks
-from raftlog.cluster import conditions
+from raftlog import checks, conf
+from raftlog.checks import migrations, packages
+from raftlog.operations.status import conditions
 
 ROOT = Path(__file__).parents[1]
 
@@ -18,7 +18,7 @@ def test_every_setting_is_documented():
 
 
 def test_every_check_is_documented():
-    modules = (conf, checks, package_checks, migration_checks, conditions)
+    modules = (conf, checks, packages, migrations, conditions)
     source = "".join(Path(module.__file__).read_text() for module in modules)
     used = set(re.findall(r'"([EW]0\d\d)"', source))
     documented = set(re.findall(r"^## ([EW]\d+)$", (ROOT / "docs/reference/checks.md").read_text(), re.MULTILINE))

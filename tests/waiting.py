@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 
 def wait_until(condition: Callable[[], Any], what: str = "", timeout: float = 120.0) -> Any:

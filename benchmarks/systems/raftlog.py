@@ -14,7 +14,7 @@ import django
 from benchmarks.load import one_by_one, run_pipelined
 from benchmarks.nodes import TIMEOUT, started
 from benchmarks.systems import Put
-from raftlog.runtime.ports import Proposer
+from raftlog.raft.server.ports import Proposer
 
 
 @dataclass(frozen=True)

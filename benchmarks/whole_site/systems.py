@@ -20,8 +20,8 @@ from typing import Any, Final
 
 from benchmarks.processes import Processes
 from benchmarks.whole_site.network import FAR, NEAR
-from raftlog.cluster.ask import connect
 from raftlog.conf import load_settings
+from raftlog.operations.ask import connect
 from raftlog.testing.processes import free_ports
 
 HOSTS: Final = "abc"

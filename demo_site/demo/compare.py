@@ -7,7 +7,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
+from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
 
 REFERENCES = """
     SELECT reference, count(*)

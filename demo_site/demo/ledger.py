@@ -6,7 +6,7 @@ from collections import deque
 from itertools import pairwise
 from typing import Any
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 
 class Ledger:

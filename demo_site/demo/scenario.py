@@ -10,8 +10,8 @@ from demo_site.demo.compare import Comparison, compare
 from demo_site.demo.ledger import Ledger
 from demo_site.demo.story import Story
 from demo_site.demo.writers import Writers, open_accounts
-from raftlog.runtime import clock
 from raftlog.testing.processes import POLL_INTERVAL, NodeProcess, ProcessCluster, ProcessTimeout, leader_of
+from raftlog.utils import clock
 
 KILL_AT = 0.35  # the share of writes after which the nodes are killed
 RESTART_AT = 0.65  # … and started again

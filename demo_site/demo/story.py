@@ -9,7 +9,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 REDRAW_INTERVAL = 0.1  # seconds
 COLORS = {"leader": "bold green", "follower": "cyan", "candidate": "yellow", "pre_candidate": "yellow"}

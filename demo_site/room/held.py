@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from raftlog.consensus.entries import EntryBatch
-from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
-from raftlog.runtime import clock
-from raftlog.runtime.ports import PeerMessage
-from raftlog.transport.peer_channel import WebSocketPeerChannel
+from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
+from raftlog.raft.server.ports import PeerMessage
+from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
+from raftlog.utils import clock
 
 PIECE: Final = 100  # entries of one message in slow motion
 PIECE_INTERVAL: Final = 0.1  # seconds between two pieces of a longer one

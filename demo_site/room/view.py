@@ -5,8 +5,8 @@ import sqlite3
 from pathlib import Path
 from typing import Any
 
-from raftlog.cluster.report import ClusterReport
-from raftlog.cluster.status import health
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.status import health
 
 SHOWN = ("role", "term", "leader", "last", "stored", "committed", "applied", "terms")
 

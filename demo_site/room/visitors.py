@@ -7,7 +7,7 @@ from collections import deque
 from typing import Any
 
 from demo_site.room.room import FLIGHT, Room
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 PEOPLE = ("Ada", "Ben", "Cleo", "Dan", "Eve", "Finn")
 OPENING_BALANCE = 100_00  # cents

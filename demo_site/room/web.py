@@ -12,7 +12,7 @@ from autobahn.exception import Disconnected
 from demo_site.room.room import PACES, Room
 from demo_site.room.scenes import Scenes
 from demo_site.room.visitors import Visitors
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 PAGE = Path(__file__).parent / "page"
 ICON = Path(__file__).parent.parent / "bank" / "static" / "bank" / "icon.svg"
@@ -32,7 +32,7 @@ POLICY = "default-src 'self'; frame-ancestors 'none'"  # 'self' also covers the 
 
 def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable[[str], None]) -> None:
     """Serve until SIGINT or SIGTERM. Call from the main thread."""
-    from raftlog.transport.daphne import DaphneServer  # installs the reactor of this process
+    from raftlog.raft.transport.daphne import DaphneServer  # installs the reactor of this process
 
     application = RoomApplication(room, visitors)
 

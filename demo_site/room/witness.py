@@ -19,11 +19,11 @@ from demo_site.room.held import WAITS, HeldChannel, Pace
 from raftlog import RaftlogError
 from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
-from raftlog.cluster.entries import ALL_VALUES, describe
-from raftlog.consensus.entries import EntryBatch
-from raftlog.consensus.log import RaftLog
 from raftlog.exceptions import NotProposed
-from raftlog.runtime import clock
+from raftlog.operations.inspection.entries import ALL_VALUES, describe
+from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.utils import clock
 
 DIRECTORY_VARIABLE = "RAFTLOG_ROOM"  # the environment variable that names the sockets' directory
 ROOM = "room"  # the room's socket there; a node's socket is named after the node

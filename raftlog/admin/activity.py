@@ -9,8 +9,8 @@ from django.utils.translation import gettext as _
 
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import TIMEOUT, render
-from raftlog.cluster.activity import collect_activity
 from raftlog.conf import load_settings
+from raftlog.operations.status.activity import collect_activity
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:

@@ -6,10 +6,10 @@ from typing import Any
 
 from django.http import HttpRequest, HttpResponseBase
 
+from raftlog.admin.diagram import picture
 from raftlog.admin.pages import render, report_of_cluster
-from raftlog.cluster.picture import picture
-from raftlog.cluster.report import ClusterReport
-from raftlog.cluster.status import primary_sentence, sentence, write_lock_sentence
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.status import primary_sentence, sentence, write_lock_sentence
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:

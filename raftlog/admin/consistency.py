@@ -11,11 +11,18 @@ from django.utils.translation import gettext as _
 
 from raftlog.admin.pages import may, node_not_responding, refuse_unless, render
 from raftlog.admin.permissions import visibility_for
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.digest import ClusterDigest, MemberDigest, difference_lines, find_members, report, sentence
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.divergence.cluster_digest import (
+    ClusterDigest,
+    MemberDigest,
+    difference_lines,
+    find_members,
+    report,
+    sentence,
+)
+from raftlog.utils import clock
 
 TIMEOUT: Final = 60.0  # seconds for each answer
 

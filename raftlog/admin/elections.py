@@ -9,10 +9,10 @@ from typing import Any, Final
 from django.http import HttpRequest, HttpResponseBase
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
-from raftlog.cluster.ask import ask, in_parallel
-from raftlog.cluster.report import ClusterReport
 from raftlog.conf import load_settings
-from raftlog.runtime import clock
+from raftlog.operations.ask import ask, in_parallel
+from raftlog.operations.status.report import ClusterReport
+from raftlog.utils import clock
 
 SHOWN_EVENTS: Final = 200
 SHOWN_TERMS: Final = 50

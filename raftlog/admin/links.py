@@ -24,17 +24,18 @@ from django.utils.translation import gettext, gettext_noop
 
 from raftlog.admin.pages import path_of, report_of_cluster
 from raftlog.admin.tabs import LIVE, PAGES, module_of
-from raftlog.cluster.ask import ask
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.log_fields import log_fields
-from raftlog.program import reword
-from raftlog.runtime import clock
-from raftlog.runtime.component import request
+from raftlog.operations.ask import ask
+from raftlog.operations.status import probe_paths
+from raftlog.raft.server.component import request
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.program import reword
 
 logger = logging.getLogger("raftlog.live")
 
-PATH: Final = "/raft/page/"
+PATH: Final = probe_paths.DASHBOARD
 KEY_LIFE: Final = 300.0  # seconds in which a link may be opened
 COOKIE_LIFE: Final = 3600  # seconds
 MAX_KEYS: Final = 100  # unopened links; beyond this, the oldest is invalidated

@@ -27,13 +27,13 @@ from django.utils.translation import gettext as _
 from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster
 from raftlog.admin.tabs import LIVE, module_of
 from raftlog.client.reads import catch_up_if_possible
-from raftlog.cluster.ask import ask
-from raftlog.cluster.report import ClusterReport
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.log_fields import log_fields
 from raftlog.node.live import LIVE_PATH, group, layer
-from raftlog.runtime.staleness import local_reads
+from raftlog.operations.ask import ask
+from raftlog.operations.status.report import ClusterReport
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.staleness import local_reads
 
 logger = logging.getLogger("raftlog.live")
 

@@ -15,17 +15,17 @@ from django.utils.translation import gettext_lazy as _
 
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.admin.permissions import visibility_for
-from raftlog.cluster.ask import ask
-from raftlog.cluster.entries import KIND_NAMES, Visibility, line_of, plain, shorten, time_of
-from raftlog.cluster.read_log import NodeSource, Reader, columns_of
+from raftlog.apply.failures import decode_failure, refusal_of
+from raftlog.apply.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.commands import codec
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.fingerprints.secrets import SECRET, hide, without_secret_literals, without_secrets
-from raftlog.program import reword
-from raftlog.runtime.ports import APPLIED, FAILED, Outcome
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.failures import decode_failure, refusal_of
-from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.operations.ask import ask
+from raftlog.operations.divergence.secrets import SECRET, hide, without_secret_literals, without_secrets
+from raftlog.operations.inspection.entries import KIND_NAMES, Visibility, line_of, plain, shorten, time_of
+from raftlog.operations.inspection.read_log import NodeSource, Reader, columns_of
+from raftlog.raft.server.ports import APPLIED, FAILED, Outcome
+from raftlog.utils.program import reword
 
 PAGE_ENTRIES: Final = 50
 SCANNED_ENTRIES: Final = 5_000  # entries searched for one filtered page

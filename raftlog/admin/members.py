@@ -16,14 +16,14 @@ from django.utils.translation import gettext_noop
 from raftlog import conf
 from raftlog.admin.cluster import colours
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
-from raftlog.cluster.members import ChangeUnconfirmed, Cluster, describe, tolerance
-from raftlog.cluster.report import ClusterReport
 from raftlog.conf import load_settings
-from raftlog.consensus.configuration import Configuration, Server
 from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
-from raftlog.log_fields import log_fields
 from raftlog.models import Cluster as ClusterModel
+from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe, tolerance
+from raftlog.operations.status.report import ClusterReport
+from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.templatetags.raftlog_cluster import with_code
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.admin")
 

@@ -10,11 +10,11 @@ from django.http import HttpRequest
 from django.template.response import TemplateResponse
 from django.utils.translation import gettext as _
 
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.report import ClusterReport
-from raftlog.cluster.status import collect
 from raftlog.conf import Settings, load_settings
-from raftlog.program import reword
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.status import collect
+from raftlog.utils.program import reword
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
 

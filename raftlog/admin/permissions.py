@@ -12,9 +12,9 @@ from django.db.models import Model
 from django.http import HttpRequest
 
 from raftlog.admin.pages import may
-from raftlog.cluster.entries import Visibility
-from raftlog.fingerprints.differences import COMPUTED
-from raftlog.state_machine.metadata.tables import IdempotencyKey
+from raftlog.apply.metadata.tables import IdempotencyKey
+from raftlog.operations.divergence.differences import COMPUTED
+from raftlog.operations.inspection.entries import Visibility
 
 
 def visibility_for(request: HttpRequest) -> Visibility:

@@ -11,9 +11,9 @@ from django.http import HttpRequest, HttpResponseBase
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import render
 from raftlog.admin.permissions import may_view
+from raftlog.apply.metadata.sessions import SESSION_TTL, read_sessions
+from raftlog.apply.metadata.tables import AppliedIndex, has_tables
 from raftlog.conf import load_settings
-from raftlog.state_machine.metadata.sessions import SESSION_TTL, read_sessions
-from raftlog.state_machine.metadata.tables import AppliedIndex, has_tables
 
 SHOWN: Final = 100
 LOCKS: Final = "raftlog_locks"  # the contrib app's label

@@ -13,7 +13,7 @@ from django.template.response import SimpleTemplateResponse
 from django.urls import URLPattern, get_script_prefix, path
 
 from raftlog.admin.tabs import PAGES, Page, module_of
-from raftlog.runtime.staleness import local_reads
+from raftlog.utils.staleness import local_reads
 
 
 def despite_outage(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:

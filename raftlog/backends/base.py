@@ -10,15 +10,15 @@ from typing import Any, Final
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
-from raftlog.aliases import is_second_alias
+from raftlog.apply.applying import is_applying
+from raftlog.apply.port import BackendPort
 from raftlog.backends.derived import combined
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import NotReplicable
 from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
-from raftlog.runtime import forks, staleness
-from raftlog.state_machine.commands.context import is_applying
-from raftlog.state_machine.port import BackendPort
+from raftlog.conf.aliases import is_second_alias
+from raftlog.exceptions.database import NotReplicable
+from raftlog.utils import forks, staleness
 
 ISOLATION_LEVELS: Final = ("serializable", "snapshot")
 

@@ -16,7 +16,7 @@ from django.db.migrations import Migration
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.migrations.state import ProjectState
 
-from raftlog.state_machine.port import BackendPort
+from raftlog.apply.port import BackendPort
 
 
 def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:

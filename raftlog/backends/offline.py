@@ -13,8 +13,8 @@ from typing import Any
 from django.core.management.base import BaseCommand
 from django.db.migrations.loader import MigrationLoader
 
-from raftlog.client.exceptions import DatabaseMissing
-from raftlog.runtime.staleness import local_reads
+from raftlog.exceptions.database import DatabaseMissing
+from raftlog.utils.staleness import local_reads
 
 
 @functools.cache

@@ -7,7 +7,7 @@ from typing import Any
 from django.db.backends.base.introspection import BaseDatabaseIntrospection
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES
+from raftlog.apply.transactions.table_schema import OWN_TABLES
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):

@@ -4,7 +4,7 @@ A reader has its own read-only connection, so it blocks neither the state machin
 may use it at a time.
 
 A table name that ends in COMPUTED means the table's rows followed by the values that this host computes from them
-(state_machine/computed.py). This lets two hosts compare those values in the same way as rows.
+(backends/sqlite3/schema/computed.py). This lets two hosts compare those values in the same way as rows.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
-from raftlog.fingerprints.differences import COMPUTED
-from raftlog.state_machine.transactions.table_schema import UnsupportedTable
-from raftlog.state_machine.transactions.versions import BaseVersions, TableVersions
+from raftlog.apply.transactions.table_schema import UnsupportedTable
+from raftlog.apply.transactions.versions import BaseVersions, TableVersions
+from raftlog.operations.divergence.differences import COMPUTED
 
 
 class BaseSnapshot(ABC):

@@ -10,29 +10,17 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 
-from raftlog.backends import freshness
-from raftlog.backends.freshness import ReadTables
-from raftlog.client import effects
-from raftlog.client.exceptions import (
-    DatabaseLocked,
-    ReadNotConfirmed,
-    TransactionNotProposed,
-    WriteLockLost,
-    conflict,
-    too_large,
-)
+from raftlog.apply.transactions import fragments
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.write_set import FORMAT, Upkeep, WriteSet, encode_write_set
+from raftlog.client import effects, freshness
+from raftlog.client.freshness import ReadTables
+from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
 from raftlog.exceptions import NotProposed
-from raftlog.log_fields import log_fields
-from raftlog.state_machine.transactions import fragments
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.state_machine.transactions.write_set import (
-    FORMAT,
-    Upkeep,
-    WriteSet,
-    encode_write_set,
-)
+from raftlog.exceptions.database import DatabaseLocked, ReadNotConfirmed, TransactionNotProposed, WriteLockLost
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.backends")
 

@@ -1,1 +1,1 @@
-"""The application side of raftlog: proposals, commits, consistent reads, retries and the change feed."""
+"""The application's side of raftlog: proposals, commits, fresh reads, retries and waits."""

@@ -10,8 +10,8 @@ from collections.abc import Container, Hashable, Iterable
 from math import inf
 from typing import Final
 
-from raftlog.coordinator.messages import RowName
-from raftlog.runtime import clock
+from raftlog.raft.coordinator.messages import RowName
+from raftlog.utils import clock
 
 CONTESTED_FOR: Final = 30.0  # seconds
 MAX_NOTED: Final = 4096

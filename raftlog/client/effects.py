@@ -15,9 +15,9 @@ from contextvars import ContextVar
 from typing import Any, Final, Self
 
 from raftlog.client.contention import Contention
-from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
 from raftlog.client.handling import is_retried, is_unavailable
 from raftlog.exceptions import NotProposed, ProposalError
+from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 
 ATTEMPTS: Final = 10
 

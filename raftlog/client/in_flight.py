@@ -21,7 +21,7 @@ from django.urls import get_urlconf
 from raftlog.client import open_requests
 from raftlog.client.request_name import NO_PATTERN, request_name
 from raftlog.conf import load_settings
-from raftlog.storage.markers import DRAINED, END_STREAMS, REQUESTS, is_marked
+from raftlog.raft.log.markers import DRAINED, END_STREAMS, REQUESTS, is_marked
 
 _this_thread = threading.local()
 

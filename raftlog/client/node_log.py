@@ -7,16 +7,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 
-from raftlog.aliases import is_second_alias
+from raftlog.apply.failures import proposal_failure, refusal_of
+from raftlog.apply.transactions.certify import ApplyResult, ResultOnPrimary, decode_apply_result
+from raftlog.apply.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
 from raftlog.client import effects, propose
-from raftlog.client.exceptions import (
-    DatabaseLocked,
-    DatabaseMissing,
-    ReadNotConfirmed,
-    TransactionNotProposed,
-    TransactionOutcomeUnknown,
-    TransactionTooLarge,
-)
 from raftlog.client.primary_rounds import confirm_primary
 from raftlog.client.read_rounds import confirm, current_rounds, read_lease
 from raftlog.client.session import ClientSession
@@ -24,17 +18,23 @@ from raftlog.client.transaction_log import InlineLog, TransactionLog
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
-from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.conf.aliases import is_second_alias
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
-from raftlog.runtime import clock, forks
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
-from raftlog.runtime.table_marks import UPLOADS
-from raftlog.state_machine.failures import proposal_failure, refusal_of
-from raftlog.state_machine.transactions.certify import ApplyResult, ResultOnPrimary, decode_apply_result
-from raftlog.state_machine.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
-from raftlog.storage.running import has_node_died
+from raftlog.exceptions.database import (
+    DatabaseLocked,
+    DatabaseMissing,
+    ReadNotConfirmed,
+    TransactionNotProposed,
+    TransactionOutcomeUnknown,
+    TransactionTooLarge,
+)
+from raftlog.raft.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
+from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.raft.log.running import has_node_died
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
+from raftlog.raft.server.table_marks import UPLOADS
+from raftlog.utils import clock, forks
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 OWN_COMMIT_TIMEOUT = 1.0  # seconds

@@ -15,10 +15,10 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from raftlog.runtime import clock, forks
-from raftlog.state_machine.metadata.sessions import this_program
-from raftlog.storage.access import own_as_directory
-from raftlog.storage.markers import OPEN_REQUESTS
+from raftlog.apply.metadata.sessions import this_program
+from raftlog.raft.log.access import own_as_directory
+from raftlog.raft.log.markers import OPEN_REQUESTS
+from raftlog.utils import clock, forks
 
 INTERVAL: Final = 0.5  # seconds between two checks for the file
 

@@ -10,9 +10,9 @@ from functools import lru_cache
 from typing import Any
 
 from raftlog.client import effects
-from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.read_rounds import Confirmed, ReadRounds, _Request, current_rounds, not_confirmed
-from raftlog.runtime import forks
+from raftlog.exceptions.database import ReadNotConfirmed
+from raftlog.utils import forks
 
 
 class PrimaryRounds(ReadRounds):

@@ -1,6 +1,5 @@
-"""`propose()` and `apropose()` propose commands from any process and return their results.
+"""Proposes entries from any process, in that process's session, and waits for their outcomes.
 
-A call returns once the command has been applied to this host's database, or raises an error from raftlog.exceptions.
 Proposals go directly to the node if it runs in this process, and otherwise through a client to the host's node.
 """
 
@@ -13,28 +12,20 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
-from asgiref.sync import sync_to_async
 from django.core.signals import setting_changed
-from django.db import connections
 from django.dispatch import receiver
 
-from raftlog.client import effects
+from raftlog.apply.failures import SESSION_EXPIRED, refusal_of
+from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import COMMAND, client_payload
-from raftlog.exceptions import InsideTransaction, NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
-from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.commands.context import is_applying
-from raftlog.state_machine.commands.idempotency_key import IdempotencyName, next_key
-from raftlog.state_machine.commands.registry import CommandFunction
-from raftlog.state_machine.failures import SESSION_EXPIRED, decode_failure, proposal_failure, refusal_of
-from raftlog.state_machine.metadata.sessions import SESSION_TTL
-from raftlog.state_machine.questions import is_inside_transaction
-from raftlog.transport.client_messages import RequestFailed
+from raftlog.exceptions import NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
+from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
+from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.utils import clock, forks
 
 MAX_TIMEOUT: Final = 86_400  # seconds
 
@@ -301,68 +292,6 @@ async def _without_blocking(function: Callable[..., Result], *arguments: Any) ->
     if session is not None and session.is_open and not getattr(session.proposer, "may_block", lambda: False)():
         return function(*arguments)
     return await asyncio.to_thread(function, *arguments)
-
-
-# Commands
-
-
-def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """Propose a command and wait for its result. See Command.propose() and Command.with_options().
-
-    A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
-    """
-    entry = _entry(command, arguments, **options)
-    with effects.proposing(), Wait(WaitEvent.COMMIT):
-        return value_of(entry.propose_again(proposal_id) if proposal_id else entry.propose())
-
-
-async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """Asynchronous version of propose(). Cancelling it leaves the outcome unknown."""
-    if _process.inline is not None:  # it uses the connection, which belongs to the thread of synchronous code
-        return await sync_to_async(propose)(command, arguments, proposal_id, **options)
-    entry = _entry(command, arguments, **options)
-    with effects.proposing(), forks.using_node, Wait(WaitEvent.COMMIT):
-        return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
-
-
-def _entry(
-    command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
-) -> EntryProposal:
-    """Validate and encode the call. If this raises, nothing was proposed."""
-    alias, default_timeout, max_bytes, *_ = limits()
-    refuse_inside_transaction(alias, command.name)
-    body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
-    seconds = default_timeout if timeout is None else timeout
-    if not 0 < seconds <= MAX_TIMEOUT:
-        raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
-    return EntryProposal(body, seconds, waits_for_progress=timeout is None)
-
-
-def refuse_inside_transaction(alias: str, name: str) -> None:
-    """Raise InsideTransaction if proposing would deadlock the caller."""
-    if is_applying():
-        raise InsideTransaction(
-            f"{name}: a command cannot propose another command, which could only be applied after it. "
-            "Call the other command directly: other(ctx, …)"
-        )
-    connection = connections[alias]
-    if connection.in_atomic_block if _process.inline is None else is_inside_transaction(connection):
-        raise InsideTransaction(
-            f"{name}: this thread has an open transaction on DATABASES[{alias!r}], which would block the proposal. "
-            "Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. In "
-            "tests, use the raft_inline fixture or RaftInlineTestCase"
-        )
-
-
-def value_of(outcome: Outcome) -> Any:
-    """Return the command's result, or raise its failure or the reason why there is no result."""
-    if outcome.status == APPLIED:
-        return codec.decode(outcome.result)
-    if outcome.status == FAILED:
-        raise decode_failure(outcome.result)
-    if outcome.status == UNKNOWN:
-        raise OutcomeUnknown(refusal_of(outcome)[1], format_proposal_id(outcome.key))
-    raise proposal_failure(outcome)
 
 
 # Proposal IDs

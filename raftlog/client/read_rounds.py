@@ -16,12 +16,12 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.client import effects, propose
 from raftlog.client.answer import PendingAnswer
-from raftlog.client.exceptions import ReadNotConfirmed, TooStale
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime import clock, forks
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.ports import LONG_ENTRY, Proposer
+from raftlog.exceptions.database import ReadNotConfirmed, TooStale
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.ports import LONG_ENTRY, Proposer
+from raftlog.utils import clock, forks
 
 ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout before another one is sent
 REASON_GRACE: Final = 0.3  # seconds that a caller waits beyond its timeout, so that the node can report what happened

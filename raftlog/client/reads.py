@@ -1,7 +1,7 @@
 """linearizable() and max_staleness() choose how recent the reads of one block must be (rule: fresh reads).
 
 On entry they wait until this host's database is recent enough. Their limit also replaces
-RAFTLOG["MAX_STALENESS"] for the statements in the block (backends/freshness.py).
+RAFTLOG["MAX_STALENESS"] for the statements in the block (client/freshness.py).
 
 Test databases apply entries inline, so there is nothing to wait for. A Barrier is immutable and therefore thread-safe.
 """
@@ -19,17 +19,17 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
 from django.db.utils import DatabaseError
 
+from raftlog.apply.applying import is_applying
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.apply.metadata.applied import CURRENT_ROW
+from raftlog.apply.port import port_of
 from raftlog.client import propose
-from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.node_log import log_for
 from raftlog.client.read_rounds import current_rounds, not_confirmed
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import InsideTransaction
-from raftlog.runtime import clock, forks, staleness
-from raftlog.state_machine.commands.context import is_applying
-from raftlog.state_machine.metadata.applied import CURRENT_ROW
-from raftlog.state_machine.port import port_of
-from raftlog.state_machine.questions import is_inside_transaction
+from raftlog.exceptions.database import ReadNotConfirmed
+from raftlog.utils import clock, forks, staleness
 
 FIRST_PAUSE: Final = 0.001  # seconds between polls of the applied index, doubling up to LAST_PAUSE
 LAST_PAUSE: Final = 0.02

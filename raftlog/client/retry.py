@@ -19,17 +19,17 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
 from django.db.transaction import TransactionManagementError
 
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.apply.port import BackendPort
 from raftlog.client import effects
 from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects, Restart, SavedFiles
-from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.handling import is_retried
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
-from raftlog.runtime import clock
-from raftlog.state_machine.port import BackendPort
-from raftlog.state_machine.questions import is_inside_transaction
-from raftlog.state_machine.tokens import Words, postgresql_tokens, sqlite_tokens
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.sql.tokens import Words, postgresql_tokens, sqlite_tokens
+from raftlog.utils import clock
 
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25

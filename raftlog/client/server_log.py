@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.client.exceptions import TransactionNotProposed
+from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.client.node_log import NodeLog, apply_result_of
 from raftlog.client.primary_rounds import PrimaryRounds
 from raftlog.client.read_rounds import ReadRounds
 from raftlog.client.session import ClientSession
 from raftlog.exceptions import NotProposed
-from raftlog.runtime.ports import REFUSED
-from raftlog.state_machine.transactions.certify import ApplyResult
+from raftlog.exceptions.database import TransactionNotProposed
+from raftlog.raft.server.ports import REFUSED
 
 
 class ServerLog(NodeLog):

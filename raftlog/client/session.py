@@ -19,13 +19,13 @@ from typing import Final
 
 import msgspec
 
+from raftlog.apply.failures import proposal_failure
+from raftlog.apply.metadata.sessions import MAX_PROGRAM_BYTES, this_program
 from raftlog.client.answer import PendingAnswer, Result
-from raftlog.consensus.entries import COMMAND, FILE, OPEN_SESSION, client_payload, proposal_key
 from raftlog.exceptions import NoLeader, Overloaded
-from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome, Proposer
-from raftlog.state_machine.failures import proposal_failure
-from raftlog.state_machine.metadata.sessions import MAX_PROGRAM_BYTES, this_program
+from raftlog.raft.consensus.entries import COMMAND, FILE, OPEN_SESSION, client_payload, proposal_key
+from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome, Proposer
+from raftlog.utils import clock, forks
 
 MAX_WINDOW: Final = 32_768  # span from the lowest unanswered sequence number to the next; below sessions.MAX_RESULTS
 # Every node keeps all results since the oldest proposal in doubt. Without a time limit, one lost answer would cost each

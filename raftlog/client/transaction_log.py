@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from raftlog.apply.transactions.applier import BaseApplier
+from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.client.write_lock import HeldWriteLock
-from raftlog.coordinator.messages import AllocatedKeys, KeyRequest, RowName
-from raftlog.runtime.lease_page import Lease
-from raftlog.state_machine.transactions.applier import BaseApplier
-from raftlog.state_machine.transactions.certify import ApplyResult
-from raftlog.state_machine.transactions.write_set import WriteSet
+from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.raft.server.lease_page import Lease
 
 
 class TransactionLog(Protocol):

@@ -20,10 +20,10 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from raftlog.apply.metadata.sessions import this_program
 from raftlog.client import in_flight
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock, forks
-from raftlog.state_machine.metadata.sessions import this_program
+from raftlog.utils import clock, forks
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.waits")
 

@@ -15,14 +15,14 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from raftlog.client import propose
-from raftlog.client.exceptions import DatabaseLocked, WriteLockLost
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.client.waits import Wait, WaitEvent, owner
-from raftlog.consensus.entries import proposal_key
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
-from raftlog.runtime import clock, forks
-from raftlog.runtime.ports import LONG_ENTRY
+from raftlog.exceptions.database import DatabaseLocked, WriteLockLost
+from raftlog.raft.consensus.entries import proposal_key
+from raftlog.raft.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
+from raftlog.raft.server.ports import LONG_ENTRY
+from raftlog.utils import clock, forks
 
 RENEWED_EVERY: Final = 0.5  # seconds between renewals
 TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait for the next one

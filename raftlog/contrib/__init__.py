@@ -15,7 +15,7 @@ from django.db import connections, router
 
 import raftlog
 from raftlog.exceptions import NotMigrated
-from raftlog.program import migrate_command, reword
+from raftlog.utils.program import migrate_command, reword
 
 
 def require_app(package: str) -> None:

@@ -20,7 +20,7 @@ import raftlog
 from raftlog.contrib.locks.exceptions import LockLost, LockNotAcquired
 from raftlog.contrib.locks.lease import Lease
 from raftlog.exceptions import NotProposed, OutcomeUnknown
-from raftlog.log_fields import log_fields
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.leader")
 

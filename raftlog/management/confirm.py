@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.ask import is_listening
 from raftlog.conf import Settings
 from raftlog.management.output import Output
-from raftlog.program import reword
+from raftlog.operations.ask import is_listening
+from raftlog.utils.program import reword
 
 if TYPE_CHECKING:
-    from raftlog.backup.losses import Loss
+    from raftlog.operations.backup.losses import Loss
 
 
 def add_noinput_argument(parser: CommandParser) -> None:

@@ -27,9 +27,9 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from raftlog.cluster.conditions import STOP
-from raftlog.program import reword
-from raftlog.runtime import clock
+from raftlog.operations.status.conditions import STOP
+from raftlog.utils import clock
+from raftlog.utils.program import reword
 
 UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
 # Minimum seconds between two lines of progress outside a terminal.
@@ -161,7 +161,7 @@ def shown(value: Any) -> str:
     return f"{value:,}" if isinstance(value, int) else str(value)
 
 
-# Conditions (cluster/conditions.py): the description, followed by the commands that fix the problem
+# Conditions (operations/status/conditions.py): the description, followed by the commands that fix the problem
 
 
 def render_condition(condition: dict[str, Any]) -> RenderableType:

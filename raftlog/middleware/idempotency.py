@@ -25,13 +25,13 @@ from django.urls import Resolver404, resolve
 from django.utils.translation import gettext as _
 
 from raftlog.client import propose
-from raftlog.client.idempotent import idempotent
 from raftlog.client.request_name import name_of
+from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
+from raftlog.commands.idempotent import idempotent
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
-from raftlog.log_fields import log_fields
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.unavailable import problem
-from raftlog.state_machine.commands.idempotency_key import IdempotencyName, numbered_keys
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.middleware")
 

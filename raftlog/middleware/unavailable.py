@@ -23,9 +23,9 @@ from raftlog.client.effects import Effects
 from raftlog.client.handling import Retry, handling_of, is_unavailable
 from raftlog.client.request_name import name_of
 from raftlog.client.retry import awrites_watched, writes_watched
-from raftlog.log_fields import log_fields
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.event_streams import end_when_drained
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.middleware")
 

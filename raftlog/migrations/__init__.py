@@ -1,1 +1,1 @@
-"""Migrations create only the table of IdempotencyKey. state_machine/metadata/tables.py creates the others."""
+"""Migrations create only the table of IdempotencyKey. apply/metadata/tables.py creates the others."""

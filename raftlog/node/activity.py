@@ -7,17 +7,18 @@ from collections import Counter
 from typing import Any, Final
 
 import msgspec
-from django.db import Error, connections, transaction
+from django.db import Error, connections
 from msgspec.structs import replace
 
+from raftlog.apply.administration import administration_of
 from raftlog.client.waits import REPORT_INTERVAL, ROUTINE_INTERVAL, SLOW, Activity, Causes, ProcessReport, WaitEvent
-from raftlog.cluster.activity import REQUEST, NodeActivity, ask_members
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from raftlog.runtime.component import AskPeer, Component, request
-from raftlog.runtime.measures import Histogram
-from raftlog.runtime.server import RaftServer
-from raftlog.runtime.threads import SetStatus
+from raftlog.operations.status.activity import REQUEST, NodeActivity, ask_members
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.measures import Histogram
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils import clock
 
 REPORT_REQUEST: Final = "report_waits"
 REPORT_TIMEOUT: Final = 0.5  # seconds
@@ -29,7 +30,6 @@ RECENT_FOR: Final = 900.0  # seconds for which a wait that is over is listed
 MAX_RECENT: Final = 100
 MAX_HOLDERS: Final = 3  # that a reason names
 PEER_TIMEOUT: Final = 0.25  # seconds
-_BLOCKERS: Final = "SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid"
 
 
 class ActivityMonitor(Component):
@@ -180,9 +180,7 @@ class ActivityMonitor(Component):
             return {}
         try:
             self._is_connected = True
-            with transaction.atomic(self._alias), connections[self._alias].cursor() as cursor:
-                cursor.execute(_BLOCKERS, [pids])
-                return dict(cursor.fetchall())
+            return administration_of(connections[self._alias]).blocking_sessions(pids)
         except (Error, RaftlogError):
             self._disconnect()
             return {}

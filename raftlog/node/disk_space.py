@@ -19,16 +19,16 @@ from django.conf import settings as django_settings
 from django.db import connections
 
 from raftlog.client.session import ClientSession
-from raftlog.cluster.ask import PEER_TIMEOUT
 from raftlog.conf import Settings
-from raftlog.consensus.entries import FILE
 from raftlog.exceptions import NotProposed, SnapshotError
-from raftlog.runtime.component import AskPeer, Component, request
-from raftlog.runtime.ports import APPLIED, RequiredSpace
-from raftlog.runtime.server import RaftServer
+from raftlog.operations.ask import PEER_TIMEOUT
+from raftlog.raft.consensus.entries import FILE
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.ports import APPLIED, RequiredSpace
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.transport.service import DeferredRequest
 from raftlog.snapshots.space import existing_directory, require_space
-from raftlog.state_machine.files.change import FileChange, encode_change
-from raftlog.transport.service import DeferredRequest
+from raftlog.uploads.change import FileChange, encode_change
 
 DISCARD_TIMEOUT: Final = 1.0  # seconds for one attempt to discard an upload, and between two
 

@@ -10,13 +10,13 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.consensus.raft import Raft
-from raftlog.log_fields import log_fields
-from raftlog.runtime.component import Component
-from raftlog.runtime.server import RaftServer
-from raftlog.state_machine import features
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.transport.handshake import RemoteHello
+from raftlog.apply import features
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.transport.handshake import RemoteHello
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 

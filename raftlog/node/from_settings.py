@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from django.db import connections
 
+from raftlog.commands.registry import autodiscover, registry
 from raftlog.conf import Settings
-from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.settings import RaftSettings
-from raftlog.state_machine.commands.registry import autodiscover, registry
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.settings import RaftSettings
 
 STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
 COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
@@ -40,8 +40,8 @@ def first_peers(settings: Settings, log: RaftLog) -> list[str]:
 
 
 def vendor_of(settings: Settings) -> str:
-    """Return the kind of state machine. It must match on all nodes because one vendor cannot read another's rows."""
-    return connections[settings.database].vendor if settings.state_machine == "database" else settings.state_machine
+    """It must match on all nodes, because one vendor cannot read another's rows."""
+    return connections[settings.database].vendor
 
 
 def known_commands() -> dict[str, list[int]]:

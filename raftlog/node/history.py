@@ -7,10 +7,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftlog.consensus import events
-from raftlog.runtime import clock
-from raftlog.runtime.component import request
-from raftlog.runtime.ports import Outcome
+from raftlog.raft.consensus import events
+from raftlog.raft.server.component import request
+from raftlog.raft.server.ports import Outcome
+from raftlog.utils import clock
 
 KEPT_EVENTS: Final = 1_000
 KEPT_ENTRIES: Final = 20_000  # outcomes and batches together

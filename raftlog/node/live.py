@@ -20,13 +20,13 @@ from typing import Any, Final
 import msgspec
 from channels.layers import InMemoryChannelLayer, get_channel_layer
 
-from raftlog.cluster.report import ClusterReport
-from raftlog.log_fields import log_fields
-from raftlog.redaction import without_credentials
-from raftlog.runtime import clock
-from raftlog.runtime.component import request
-from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.measures import BUCKETS
+from raftlog.operations.status.report import ClusterReport
+from raftlog.raft.server.component import request
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.measures import BUCKETS
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.redaction import without_credentials
 
 logger = logging.getLogger("raftlog.live")
 

@@ -10,8 +10,8 @@ from raftlog.client.waits import reporter
 from raftlog.conf import load_settings
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
-from raftlog.runtime import forks
-from raftlog.runtime.ports import Proposer
+from raftlog.raft.server.ports import Proposer
+from raftlog.utils import forks
 
 _host: HostProposer | None = None  # created by the first local_proposer() call in this process
 _guard = threading.Lock()  # guards the creation of _host

@@ -1,12 +1,12 @@
-"""Keeps the markers in the data directory (storage/markers.py) in line with the node's configuration."""
+"""Keeps the markers in the data directory (raft/log/markers.py) in line with the node's configuration."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from raftlog.consensus.raft import Raft
-from raftlog.storage import Storage
-from raftlog.storage.markers import ALONE, SEVERAL_VOTERS, mark, unmark
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.log import Storage
+from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, mark, unmark
 
 
 def note_voters(storage: Storage, raft: Raft) -> None:

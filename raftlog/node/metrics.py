@@ -21,9 +21,9 @@ from prometheus_client.core import (
     StateSetMetricFamily,
 )
 
-from raftlog.cluster.report import ClusterReport, NodeStatus
 from raftlog.node.activity import ActivityMonitor
-from raftlog.runtime.measures import BUCKETS
+from raftlog.operations.status.report import ClusterReport, NodeStatus
+from raftlog.raft.server.measures import BUCKETS
 from raftlog.snapshots.tally import OUTCOMES
 
 Data = Mapping[str, Any]
@@ -68,7 +68,7 @@ def exposition(
     refusals: Refused,
     activity: ActivityMonitor,
 ) -> str:
-    """Return the text that Prometheus scrapes. `report` covers the whole cluster (cluster/status.py). Thread-safe."""
+    """Return the text that Prometheus scrapes. `report` covers the whole cluster. Thread-safe."""
     collected = [*_of_node(status), _of_stages(stages), *_counters(status, counts, refusals), *of_cluster(report)]
     collected += _of_applications(activity)
     return generate_latest(cast(CollectorRegistry, SimpleNamespace(collect=lambda: collected))).decode()

@@ -18,67 +18,62 @@ from msgspec.structs import replace
 
 import raftlog
 from raftlog import signals
-from raftlog.backup.make import describe_applied
-from raftlog.backup.newest import NewestBackup
-from raftlog.backup.schedule import BackupSchedule
-from raftlog.cluster.ask import Connections, client_tls
-from raftlog.cluster.peer_addresses import PeerAddresses, name_of_run
-from raftlog.cluster.report import NodeStatus
+from raftlog.apply import features
+from raftlog.apply.metadata.position import check_position
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.apply.transactions.changed_tables import marks_of_transaction
+from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, HAS_NOTIFICATIONS, NEEDS_ONLY_PRIMARY, has_flags
+from raftlog.commands.registry import registry
+from raftlog.commands.runner import Runner
 from raftlog.conf import Settings
-from raftlog.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
-from raftlog.consensus.log_base import LogBase
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.state import Role
 from raftlog.exceptions import DirectoryInUse, DiskFull
-from raftlog.fingerprints.compare import Comparison
-from raftlog.fingerprints.differences import Divergence
-from raftlog.fingerprints.digest import Digests
-from raftlog.fingerprints.scan import Scanner
-from raftlog.log_fields import log_fields
 from raftlog.node import markers
 from raftlog.node.activity import ActivityMonitor
 from raftlog.node.disk_space import DiskSpace
 from raftlog.node.features import Features
-from raftlog.node.files import Files
 from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
 from raftlog.node.history import History
-from raftlog.node.lost_writes import LostWrites
 from raftlog.node.readiness import Readiness
-from raftlog.node.snapshots import Snapshots
 from raftlog.node.status import node_status
 from raftlog.node.upkeep import Upkeep
-from raftlog.runtime import clock, staleness
-from raftlog.runtime.component import Component, Request, requests_of
-from raftlog.runtime.known_commands import KnownCommands
-from raftlog.runtime.log_only import LogOnlyStateMachine
-from raftlog.runtime.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
-from raftlog.runtime.primary_progress import PrimaryProgress
-from raftlog.runtime.scrubber import Scrubber
-from raftlog.runtime.server import RaftServer
-from raftlog.runtime.threads import NodeThread
+from raftlog.node.validation import check_entry
+from raftlog.operations.ask import Connections, client_tls
+from raftlog.operations.backup.make import describe_applied
+from raftlog.operations.backup.newest import NewestBackup
+from raftlog.operations.backup.schedule import BackupSchedule
+from raftlog.operations.divergence.compare import Comparison
+from raftlog.operations.divergence.differences import Divergence
+from raftlog.operations.divergence.digest import Digests
+from raftlog.operations.divergence.lost_write_files import LostWrites
+from raftlog.operations.divergence.scan import Scanner
+from raftlog.operations.membership.peer_addresses import PeerAddresses, name_of_run
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.log import Storage, open_storage
+from raftlog.raft.log.data_directory import METADATA, MemberCommands, load_members, save_members
+from raftlog.raft.log.interest import Interest
+from raftlog.raft.log.markers import ALONE, unmark
+from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.verify import Finding
+from raftlog.raft.server.component import Component, Request, requests_of
+from raftlog.raft.server.known_commands import KnownCommands
+from raftlog.raft.server.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
+from raftlog.raft.server.primary_progress import PrimaryProgress
+from raftlog.raft.server.scrubber import Scrubber
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import NodeThread
+from raftlog.raft.transport.client_messages import MAX_WAITING_PROPOSALS
+from raftlog.raft.transport.handshake import Identity, RemoteHello
+from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
+from raftlog.raft.transport.refusals import Refusals
+from raftlog.snapshots.component import Snapshots
 from raftlog.snapshots.unreplicated import refuse_unreplicated
-from raftlog.state_machine import features
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.commands.registry import registry
-from raftlog.state_machine.metadata.position import check_position
-from raftlog.state_machine.transactions.changed_tables import marks_of_transaction
-from raftlog.state_machine.transactions.write_set import (
-    CHANGES_PRIMARY,
-    HAS_NOTIFICATIONS,
-    NEEDS_ONLY_PRIMARY,
-    has_flags,
-)
-from raftlog.state_machine.validation import check_entry
-from raftlog.storage import Storage, open_storage
-from raftlog.storage.data_directory import METADATA, MemberCommands, load_members, save_members
-from raftlog.storage.interest import Interest
-from raftlog.storage.markers import ALONE, unmark
-from raftlog.storage.raft_log import load_raft_log
-from raftlog.storage.verify import Finding
-from raftlog.transport.client_messages import MAX_WAITING_PROPOSALS
-from raftlog.transport.handshake import Identity, RemoteHello
-from raftlog.transport.peer_channel import WebSocketPeerChannel
-from raftlog.transport.refusals import Refusals
+from raftlog.uploads.component import Files
+from raftlog.utils import clock, staleness
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
@@ -92,7 +87,7 @@ class Node:
 
     Args:
         settings: this node's settings.
-        state_machine: applies the log, instead of the state machine named in the settings.
+        state_machine: applies the log, instead of the one for the replicated database.
         channel_factory: creates connections to peers, instead of WebSockets.
         keeps_backups: whether to make backups and archive entries as configured in the settings.
     """
@@ -121,7 +116,7 @@ class Node:
         self.disk_space: DiskSpace | None = None  # one of them, if the node has a database
         self.history = History(settings.node_id)
         self.refusals = Refusals()
-        # When the certificates that `raft run` has loaded expire (transport/certificates.py). Empty without TLS.
+        # When the certificates that `raft run` has loaded expire (raft/transport/certificates.py). Empty without TLS.
         self.certificate_expiry: dict[str, float] = {}
         # Set by the event thread once this node has been removed from the cluster. The process then exits.
         self.removed = threading.Event()
@@ -283,6 +278,10 @@ class Node:
 
     # Assembly
 
+    def make_state_machine(self) -> StateMachine:
+        """The benchmarks of the log replace this method."""
+        return DatabaseStateMachine(self.settings.database, Runner(), is_leader=self.is_leader)
+
     def _assemble(self, storage: Storage) -> RaftServer:
         settings = self.settings
         if storage.log.torn:
@@ -293,11 +292,7 @@ class Node:
                 extra=log_fields("torn_tail", node=settings.node_id, reason=storage.log.torn),
             )
         log = load_raft_log(storage.log)
-        machine = self._machine or (
-            LogOnlyStateMachine()
-            if settings.state_machine == "log"
-            else DatabaseStateMachine(settings.database, is_leader=self.is_leader)
-        )
+        machine = self._machine or self.make_state_machine()
         hard_state = storage.hard_state.load()
         is_recovering = hard_state.recovery_id != 0
         check_position(machine, log, storage.metadata.cluster_id, may_be_ahead=is_recovering)
@@ -388,8 +383,8 @@ class Node:
         yield scanner
         yield lost_writes
         if connections[settings.database].vendor == "postgresql":
-            from raftlog.node.index_builder import IndexBuilder
-            from raftlog.node.role_survey import RoleSurvey
+            from raftlog.backends.postgresql.schema.index_builder import IndexBuilder
+            from raftlog.backends.postgresql.schema.role_survey import RoleSurvey
 
             yield IndexBuilder(settings, service, self._peers.ask)
             yield RoleSurvey(settings, service, self._peers.ask)
@@ -406,10 +401,10 @@ class Node:
         yield self._features
 
     def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
-        from raftlog.node.command_runner import CommandRunner  # these need psycopg
-        from raftlog.node.primary import PrimaryKeeper
-        from raftlog.node.primary_probe import PrimaryProbe
-        from raftlog.node.primary_review import PrimaryReview
+        from raftlog.backends.postgresql.primary.command_runner import CommandRunner  # these need psycopg
+        from raftlog.backends.postgresql.primary.health import PrimaryProbe
+        from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
+        from raftlog.backends.postgresql.primary.review import PrimaryReview
 
         machine.progress = PrimaryProgress(service.state)
         service.state.proposals.needs_only_primary = partial(has_flags, NEEDS_ONLY_PRIMARY)

@@ -18,24 +18,24 @@ import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.client.waits import Causes, ProcessReport, WaitEvent
-from raftlog.cluster.ask import connect, is_listening
 from raftlog.conf import Settings
-from raftlog.consensus.entries import KEY
-from raftlog.consensus.raft import Raft
-from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
-from raftlog.log_fields import log_fields
 from raftlog.node.activity import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT
 from raftlog.node.node import STOP_TIMEOUT, Node
-from raftlog.runtime import clock, forks
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
-from raftlog.runtime.server import RaftServer
-from raftlog.storage.data_directory import METADATA
-from raftlog.storage.interest import Interest
-from raftlog.storage.markers import ALONE, SEVERAL_VOTERS, is_marked
-from raftlog.transport.client_messages import RequestFailed
+from raftlog.operations.ask import connect, is_listening
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
+from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.log.data_directory import METADATA
+from raftlog.raft.log.interest import Interest
+from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, is_marked
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.utils import clock, forks
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 

@@ -15,14 +15,14 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
 from raftlog.client.answer import PendingAnswer
-from raftlog.cluster.report import NodeStatus
-from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
-from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
 from raftlog.node.readiness import Obstacle, obstacles_in
-from raftlog.runtime.threads import in_background
-from raftlog.transport.consumers import ASGIApplication, Receive, Send
+from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.server.threads import in_background
+from raftlog.raft.transport.consumers import ASGIApplication, Receive, Send
 
 TIMEOUT: Final = 2.5  # seconds for a probe
 METRICS_TIMEOUT: Final = 5.0  # seconds; longer because the node queries its peers first

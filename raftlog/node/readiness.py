@@ -10,16 +10,16 @@ from typing import Any, Final, NamedTuple
 from django.db import Error as DatabaseError
 from django.db import connections
 
-from raftlog.cluster.diagnosis import name_of
-from raftlog.cluster.report import NodeStatus
+from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.log_fields import log_fields
-from raftlog.runtime.component import Component, request
-from raftlog.runtime.server import RaftServer
-from raftlog.runtime.staleness import local_reads
-from raftlog.state_machine.port import port_of
-from raftlog.storage.markers import DRAINED, REQUESTS, is_marked, mark
+from raftlog.operations.status.diagnosis import name_of
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.log.markers import DRAINED, REQUESTS, is_marked, mark
+from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.staleness import local_reads
 
 logger = logging.getLogger("raftlog.node")
 
@@ -95,8 +95,6 @@ class Readiness(Component):
         return [Obstacle("read_not_confirmed", reason)] if reason else []
 
     def _try_database(self) -> list[Obstacle]:
-        if self._settings.state_machine != "database":
-            return []
         connection = connections[self._settings.database]
         if port_of(connection).is_filling():
             return [Obstacle("database_unavailable", "the database is missing or still being filled")]

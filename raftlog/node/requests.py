@@ -22,19 +22,20 @@ import msgspec
 from django.db import connections
 from msgspec.structs import replace
 
+from raftlog.apply.administration import administration_of
+from raftlog.backends.postgresql import database_access
 from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
-from raftlog.backup.make import DESCRIBE_ENTRY
-from raftlog.cluster import reach
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.report import ClusterReport, NodeStatus
-from raftlog.cluster.status import collect
-from raftlog.consensus.configuration import configuration_from_data
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
-from raftlog.node import database_access
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
 from raftlog.node.readiness import Obstacle
-from raftlog.runtime.component import request
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.backup.make import DESCRIBE_ENTRY
+from raftlog.operations.status import reach
+from raftlog.operations.status.report import ClusterReport, NodeStatus
+from raftlog.operations.status.status import collect
+from raftlog.raft.consensus.configuration import configuration_from_data
+from raftlog.raft.server.component import request
 
 MAX_READ_BYTES: Final = 4 << 20  # payload bytes per response; a larger entry is sent on its own
 MAX_FRAMES: Final = 60  # of a stack
@@ -43,7 +44,7 @@ PEER_TIMEOUT: Final = 1.0  # seconds for a peer to connect, and to send its stat
 
 
 class NodeRequests:
-    """Requests about the node as a whole. Its components answer the others (see runtime/component.py)."""
+    """Requests about the node as a whole. Its components answer the others (see raft/server/component.py)."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -73,7 +74,7 @@ class NodeRequests:
         return exposition(self.status(), self.report(), stages, node.counts(), node.refusals.as_data(), node.activity)
 
     def report(self) -> ClusterReport:
-        """Report on all members (cluster/status.py). Takes up to twice PEER_TIMEOUT if one does not respond."""
+        """Report on all members. Takes up to twice PEER_TIMEOUT if one does not respond."""
         settings = self._node.settings
 
         def ask(target: str | None) -> NodeStatus:
@@ -100,11 +101,8 @@ class NodeRequests:
     @request(MODULES)
     def _modules(self, arguments: dict[str, Any]) -> list[str]:
         connection = connections[self._node.settings.database]
-        if connection.vendor != "sqlite":
-            return []
-        with contextlib.closing(connection), connection.cursor() as cursor:
-            cursor.execute("PRAGMA module_list")
-            return [name for (name,) in cursor.fetchall()]
+        with contextlib.closing(connection):
+            return administration_of(connection).modules()
 
     @request("threads")
     def _threads(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:

@@ -16,28 +16,28 @@ from django.db import connections
 
 from raftlog import signals
 from raftlog.client.this_process import set_current_node
-from raftlog.cluster.ask import is_listening, made_certificates, make_own_certificates
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, TransportError
-from raftlog.log_fields import log_fields
 from raftlog.node.allocator import use_few_heaps
 from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live
 from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
-from raftlog.runtime import clock
-from raftlog.runtime.component import Request, requests_of
-from raftlog.storage.access import share_socket
-from raftlog.storage.data_directory import LastEnd, forget_last_end, write_last_end
-from raftlog.transport.certificates import HOW_TO_MAKE, TlsFiles, is_current, read_expiry
-from raftlog.transport.consumers import raft_application
-from raftlog.transport.descriptors import raise_descriptor_limit
-from raftlog.transport.leader_requests import LeaderRequests
-from raftlog.transport.local import LocalServer
-from raftlog.transport.project_loop import ProjectLoop
-from raftlog.transport.service import Inbound
-from raftlog.transport.site_limits import SiteLimits
+from raftlog.operations.ask import is_listening, made_certificates, make_own_certificates
+from raftlog.raft.log.access import share_socket
+from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
+from raftlog.raft.server.component import Request, requests_of
+from raftlog.raft.transport.certificates import HOW_TO_MAKE, TlsFiles, is_current, read_expiry
+from raftlog.raft.transport.consumers import raft_application
+from raftlog.raft.transport.descriptors import raise_descriptor_limit
+from raftlog.raft.transport.leader_requests import LeaderRequests
+from raftlog.raft.transport.local import LocalServer
+from raftlog.raft.transport.project_loop import ProjectLoop
+from raftlog.raft.transport.service import Inbound
+from raftlog.raft.transport.site_limits import SiteLimits
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
@@ -60,14 +60,14 @@ def run_node(
     first release the data directory. Returns the exit code: 0 if asked to stop, 2 after a failure, 3 if removed from
     the cluster. Raises StorageError, TransportError or OSError if the node cannot start.
     """
-    from raftlog.client.follow import follow_changes
+    from raftlog.feed.follow import follow_changes
 
     use_few_heaps()
     raise_descriptor_limit()
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
-    from raftlog.transport.daphne import DaphneServer
+    from raftlog.raft.transport.daphne import DaphneServer
 
-    node = Node(settings, keeps_backups=settings.state_machine == "database")
+    node = Node(settings, keeps_backups=True)
     start_when_free(node, on_waiting)
     set_current_node(node)
     host, port = settings.bind
@@ -200,7 +200,7 @@ def notify_systemd() -> None:
 
 
 def keep_last_end(settings: Settings, condition: str, reason: str) -> None:
-    """Record why the node is not running, for `raft status` on this host (see storage/data_directory.py)."""
+    """Record why the node is not running, for `raft status` on this host (see raft/log/data_directory.py)."""
     with contextlib.suppress(OSError):  # the disk itself may have failed; the reason is also logged
         write_last_end(settings.data_dir, LastEnd(condition, reason, clock.wall_microseconds()))
 

@@ -6,17 +6,17 @@ import math
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from raftlog.cluster.report import MemberStatus, NodeStatus
-from raftlog.consensus.configuration import Configuration, configuration_as_data
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.read_leases import holds_lease
-from raftlog.consensus.state import Role
-from raftlog.coordinator.lock_table import LockRequest
-from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.peer import Peer
-from raftlog.runtime.server import RaftServer
-from raftlog.runtime.threads import NodeThread
-from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.consensus.read_leases import holds_lease
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.coordinator.lock_table import LockRequest
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.peer import Peer
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import NodeThread
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeStatus:

@@ -7,14 +7,14 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.exceptions import RaftlogError, SnapshotError
-from raftlog.log_fields import log_fields
-from raftlog.node.files import Files
-from raftlog.runtime.component import Component, request
-from raftlog.runtime.server import RaftServer
-from raftlog.snapshots.make import vendor_module
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.transactions.write_set import UpkeepStatement
+from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.snapshots.engine import snapshot_engine
+from raftlog.uploads.component import Files
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
@@ -28,7 +28,7 @@ class Upkeep(Component):
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
         self._machine, self._files = machine, files
-        self._vendor = vendor_module(machine.alias)
+        self._engine = snapshot_engine(machine.alias)
         self._lock = threading.Lock()  # guards the two fields below
         self._due: dict[UpkeepStatement, None] = {}  # in order. A node that catches up runs each only once
         self._vacuum: dict[str, Any] | None = None  # the state of the latest vacuum; replaced as a whole
@@ -55,7 +55,7 @@ class Upkeep(Component):
     def _run_vacuum(self) -> None:
         self._state.prefer_other_leader("busy", VACUUMING)
         try:
-            before, after = self._vendor.vacuum(self._machine.alias, self._on_progress)
+            before, after = self._engine.vacuum(self._machine.alias, self._on_progress)
             self._files.vacuum()
             result = {"bytes_before": before, "bytes": after, "error": ""}
             fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
@@ -92,7 +92,7 @@ class Upkeep(Component):
                 del self._due[statement := next(iter(self._due))]
             set_status(f"running {statement.sql}")
             try:
-                self._vendor.run_upkeep(self._machine.alias, statement, self._raise_if_stopping)
+                self._engine.run_upkeep(self._machine.alias, statement, self._raise_if_stopping)
             except SnapshotError as error:
                 logger.warning(
                     "%s: %s. Run the statement again, or leave the work to autovacuum",

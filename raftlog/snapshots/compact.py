@@ -25,10 +25,11 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.conf import Settings
 from raftlog.exceptions import LogCompacted, LogTruncated, SnapshotError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock, snapshots
-from raftlog.runtime.component import request
-from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.raft.server import snapshots
+from raftlog.raft.server.component import request
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.snapshots")
 

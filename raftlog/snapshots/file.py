@@ -1,6 +1,6 @@
 """The snapshot file format: the database, followed by a header that describes it.
 
-- content: the database in its vendor's format, then the data written by hooks
+- content: the database in its vendor's format, then the uploaded files (uploads/snapshot.py)
 - header: SnapshotHeader, encoded with msgpack
 - tail: magic, length and signature of the header, BLAKE2b (16 bytes) of header and signature
 
@@ -22,26 +22,19 @@ from typing import IO, Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.consensus.log_base import LogBase
+from raftlog.apply.dispatch import REBUILD_ADVICE
+from raftlog.apply.features import FIRST
 from raftlog.exceptions import SnapshotError
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
-from raftlog.state_machine.dispatch import REBUILD_ADVICE
-from raftlog.state_machine.features import FIRST
-from raftlog.storage.filesystem import RealFileSystem
+from raftlog.uploads.snapshot import FilesSection
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
-MAGIC: Final = b"raftlogK"
+MAGIC: Final = b"raftlogL"
 TAIL: Final = struct.Struct(f">8sI{SIGNATURE_BYTES}s16s")
 MAX_HEADER_BYTES: Final = 16 << 20
 _ADVICE: Final = "use another copy of this snapshot, or a different snapshot"
-
-
-class Attachment(msgspec.Struct, frozen=True):
-    """State outside the database, packed by a hook: `size` bytes of the file, starting at `offset`."""
-
-    name: str
-    offset: int
-    size: int
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,8 +50,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     created_at: int  # wall clock, microseconds since the epoch; for display only
     rows: dict[str, int]  # row count of each table, including raftlog's own
     database_bytes: int  # from the beginning of the file
-    attachments: list[Attachment]
-    content_bytes: int  # database and attachments
+    content_bytes: int  # the database and the uploaded files
     digest: bytes  # BLAKE2b, 32 bytes, of the content
     feature_version: int = FIRST  # of the cluster, as of `base`
 
@@ -69,6 +61,10 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def term(self) -> int:
         return self.base.term
+
+    @property
+    def files(self) -> FilesSection:
+        return FilesSection(self.index, self.database_bytes, self.content_bytes - self.database_bytes)
 
     @property
     def total_rows(self) -> int:

@@ -13,14 +13,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftlog.consensus.raft import Raft
+from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, SnapshotError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
-from raftlog.runtime.ports import MaintenanceHooks, Outcome
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.server.ports import MaintenanceHooks, Outcome
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.tally import DONE, FAILED, Tally
-from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.snapshots")
 

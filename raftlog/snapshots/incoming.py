@@ -12,6 +12,8 @@ from typing import Final
 
 import msgspec
 
+from raftlog.raft.log.access import create_private
+from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.file import (
     Progress,
     SnapshotHeader,
@@ -20,8 +22,6 @@ from raftlog.snapshots.file import (
     rename_durably,
     verify_snapshot,
 )
-from raftlog.storage.access import create_private
-from raftlog.storage.filesystem import RealFileSystem
 
 DIRECTORY: Final = "incoming"
 

@@ -6,20 +6,22 @@ A snapshot is an ordinary file, so it can be copied, sent in chunks, or kept as 
 from __future__ import annotations
 
 import contextlib
-import importlib
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from django.conf import settings
 from django.db import connections
 
 import raftlog
+from raftlog.apply import features
+from raftlog.apply.metadata.applied import SCHEMA_VERSION
+from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import load_settings
-from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
-from raftlog.runtime import clock
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.log.access import create_private
+from raftlog.snapshots.engine import snapshot_engine
 from raftlog.snapshots.file import (
     Position,
     Progress,
@@ -31,21 +33,17 @@ from raftlog.snapshots.file import (
     seal,
     verify_snapshot,
 )
-from raftlog.snapshots.hooks import check_hooks, load_hooks, pack_all, unpack_all
-from raftlog.snapshots.media import contents_kept, pack_files, total_bytes
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import Need, Size
-from raftlog.state_machine import features
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.files.media import Media
-from raftlog.state_machine.metadata.applied import SCHEMA_VERSION
-from raftlog.storage.access import create_private
+from raftlog.uploads.media import Media
+from raftlog.uploads.snapshot import FilesSection, contents_kept, pack_files, total_bytes
+from raftlog.utils import clock
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
 # anything is copied. If it raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
 # Replaces the uploaded files with those of the verified snapshot at a path.
-InstallFiles = Callable[[Path, SnapshotHeader], None]
+InstallFiles = Callable[[Path, FilesSection], None]
 
 
 def make_snapshot(
@@ -56,10 +54,10 @@ def make_snapshot(
     The database is read in a single transaction that does not block writers. Can be called from any thread. Raises
     SnapshotError, OSError, and whatever `describe` raises.
     """
-    vendor, target = vendor_module(alias), Path(path)
+    engine, target = snapshot_engine(alias), Path(path)
     part = target.with_name(f"{target.name}.part")
     begun: list[tuple[Position, LogBase]] = []
-    hooks, data_dir = load_hooks(), load_settings().data_dir
+    data_dir = load_settings().data_dir
 
     def started(position: Position) -> None:
         if position.diverged:
@@ -79,11 +77,11 @@ def make_snapshot(
     try:
         with contextlib.ExitStack() as stack:
             stack.enter_context(contents_kept(data_dir))
-            rows, server = vendor.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
+            rows, server = engine.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
             ((position, base),) = begun
             file = stack.enter_context(part.open("r+b"))
             database_bytes = file.seek(0, 2)
-            attachments = pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file) + pack_all(hooks, file)
+            pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file)
             size = file.seek(0, 2)
             header = SnapshotHeader(
                 vendor=connections[alias].vendor,
@@ -96,7 +94,6 @@ def make_snapshot(
                 server=server,
                 rows=rows,
                 database_bytes=database_bytes,
-                attachments=attachments,
                 content_bytes=size,
                 digest=digest_content(file, size, lambda done, total: on_progress(total + done, 2 * total)),
                 created_at=clock.wall_microseconds(),
@@ -120,7 +117,7 @@ def install_snapshot(
     """Verify a snapshot and replace the contents of `DATABASES[alias]` with it, in a single transaction.
 
     Nothing may be applied concurrently, so call this from the apply thread or before the node starts, with no
-    transaction open on `alias`. Files and hooks come first, because after a crash between the two steps nothing would
+    transaction open on `alias`. The files come first, because after a crash between the two steps nothing would
     unpack them for a database that is already installed.
 
     `move_aside` preserves the old database on a host whose node is stopped. On SQLite it must move the file away, and
@@ -128,14 +125,12 @@ def install_snapshot(
 
     Raises SnapshotError or OSError, in which case the database is unchanged unless the message says "was installed".
     """
-    vendor, source = vendor_module(alias), Path(path)
+    engine, source = snapshot_engine(alias), Path(path)
     header = verify_snapshot(source, lambda done, total: on_progress(done, 2 * total))
     check_installable(alias, source, header)
-    with source.open("rb") as file:
-        unpack_all(load_hooks(), header, file)
     if install_files is not None:
-        install_files(source, header)
-    install = partial(vendor.replace, move_aside=move_aside) if move_aside else vendor.install
+        install_files(source, header.files)
+    install = partial(engine.replace, move_aside=move_aside) if move_aside else engine.install
     position = install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(
@@ -152,8 +147,7 @@ def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_prog
     """
     header = read_header(path)
     check_installable(alias, path, header)
-    check_hooks(load_hooks(), header, path)
-    position = vendor_module(alias).dry_run(alias, path, header, on_progress, is_live=is_live)
+    position = snapshot_engine(alias).dry_run(alias, path, header, on_progress, is_live=is_live)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}. Make a new one")
 
@@ -192,23 +186,18 @@ def make_durable(alias: str) -> int:
 
     Can be called from any thread. Raises SnapshotError, OSError.
     """
-    return int(vendor_module(alias).make_durable(alias))
+    return snapshot_engine(alias).make_durable(alias)
 
 
 def estimated_size(alias: str) -> Size:
     """Estimate the size of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
-    size: Size = vendor_module(alias).estimated_size(alias)
+    size = snapshot_engine(alias).estimated_size(alias)
     files = total_bytes(load_settings().data_dir)
     return size._replace(bytes=size.bytes + files, files=files)
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
     """Return the space that install_snapshot() takes besides the snapshot's own file, as far as it can be known."""
-    needs = list(vendor_module(alias).space_to_install(alias, size._replace(bytes=max(size.bytes - size.files, 0))))
+    needs = snapshot_engine(alias).space_to_install(alias, size._replace(bytes=max(size.bytes - size.files, 0)))
     growth = size.files - total_bytes(load_settings().data_dir)
     return [*needs, (Path(settings.MEDIA_ROOT), growth)] if growth > 0 else needs
-
-
-def vendor_module(alias: str) -> Any:
-    """Return the vendor module, sqlite.py or postgresql.py. It is imported late because psycopg is optional."""
-    return importlib.import_module(f"raftlog.snapshots.{connections[alias].vendor}")

@@ -5,7 +5,7 @@ thread then does the following, outside the monitor:
 
 1. Ask a peer for a snapshot, starting with the one that Raft suggests, and read it in chunks at a limited rate.
 2. Verify and sync the file, and scan the tables again in case someone has edited them in the meantime.
-3. Make the log continue from the snapshot (runtime/snapshots.py). This is durable before the next step.
+3. Make the log continue from the snapshot (raft/server/snapshots.py). This is durable before the next step.
 4. Have the state-machine thread install the snapshot.
 5. Remove the file.
 
@@ -27,20 +27,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfer
 from raftlog.exceptions import NodeUnavailable, SnapshotError, TransportError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import snapshots
-from raftlog.runtime.backoff import RateLimit
-from raftlog.runtime.component import AskPeer, request
-from raftlog.runtime.consensus_state import ConsensusState
+from raftlog.raft.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfer
+from raftlog.raft.server import snapshots
+from raftlog.raft.server.component import AskPeer, request
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.incoming import About, Incoming
 from raftlog.snapshots.serve import KEEP
 from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.snapshots.tally import DONE, FAILED, GIVEN_UP, Tally
-from raftlog.transport.client_messages import RequestFailed
+from raftlog.utils.backoff import RateLimit
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.snapshots")
 

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError, SnapshotError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
-from raftlog.runtime.component import request
+from raftlog.raft.server.component import request
 from raftlog.snapshots import tally
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.make import Describe
 from raftlog.snapshots.space import Size, require_space
 from raftlog.snapshots.tally import Tally
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.snapshots")
 

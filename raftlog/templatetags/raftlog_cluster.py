@@ -10,8 +10,8 @@ from django.utils.html import escape
 from django.utils.safestring import SafeString
 from rich.filesize import decimal
 
-from raftlog import program
-from raftlog.cluster import status as view
+from raftlog.operations.status import status as view
+from raftlog.utils import program
 
 register = template.Library()
 register.simple_tag(program.name, name="program")

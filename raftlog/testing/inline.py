@@ -18,26 +18,27 @@ import msgspec
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.utils import DatabaseError
 
+from raftlog.apply.applying import applying, is_applying
+from raftlog.apply.batch import Entry, after_commit
+from raftlog.apply.connection import INCOMPLETE_CHANGES
+from raftlog.apply.failures import Blame, blame, decode_failure, encode_failure
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.apply.port import port_of
 from raftlog.client import effects
-from raftlog.client.exceptions import NotReplicable, TransactionConflict
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
-from raftlog.consensus.entries import COMMAND, KEY, OPEN_SESSION
-from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
+from raftlog.commands import codec
+from raftlog.commands.context import CommandContext
+from raftlog.commands.registry import registry
+from raftlog.commands.runner import find_command
+from raftlog.commands.runner import run as run_command
 from raftlog.exceptions import NotProposed, OutcomeUnknown
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN, Outcome
-from raftlog.state_machine.batch import Entry, after_commit
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.commands.call import find_command
-from raftlog.state_machine.commands.call import run as run_command
-from raftlog.state_machine.commands.context import CommandContext, applying, is_applying
-from raftlog.state_machine.commands.registry import registry
-from raftlog.state_machine.connection import INCOMPLETE_CHANGES
-from raftlog.state_machine.failures import Blame, blame, decode_failure, encode_failure
-from raftlog.state_machine.port import port_of
-from raftlog.state_machine.questions import is_inside_transaction
+from raftlog.exceptions.database import NotReplicable, TransactionConflict
+from raftlog.raft.consensus.entries import COMMAND, KEY, OPEN_SESSION
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
+from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.utils import clock
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 TERM: Final = 1

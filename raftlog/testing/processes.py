@@ -25,11 +25,11 @@ from pathlib import Path
 from typing import Any
 
 from raftlog import conf
-from raftlog.cluster.ask import connect
 from raftlog.exceptions import NodeUnavailable, RaftlogError
-from raftlog.runtime import clock
-from raftlog.transport.client import NodeClient
-from raftlog.transport.client_messages import RequestFailed
+from raftlog.operations.ask import connect
+from raftlog.raft.transport.client import NodeClient
+from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.utils import clock
 
 # Below Linux's ephemeral port range. An ephemeral port could be assigned to a peer that is trying to reconnect while
 # the node is down, and the peer could even connect to itself.
@@ -292,7 +292,7 @@ class ProcessCluster:
         (port,) = free_ports(1)
         any_node = next(iter(self))
         home = self.directory / name
-        raw = {key: value for key, value in any_node.options.items() if key not in ("BIND", "STATE_MACHINE")}
+        raw = {key: value for key, value in any_node.options.items() if key != "BIND"}
         raw |= {"NODE_ID": name, "DATA_DIR": str(home / "raft"), "ADDRESS": f"ws://127.0.0.1:{port}"}
         raw["MEMBERS"] = {each: node.address for each, node in self.nodes.items() if each != name}
         self.nodes[name] = self.node_class(raw, home, any_node.command, any_node.environment)

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from raftlog import conf
 from raftlog.admin import cluster, elections, links, members
-from raftlog.cluster.report import MemberStatus, NodeStatus
-from raftlog.cluster.status import StatusAnswer, summarize
-from raftlog.runtime import clock
-from raftlog.runtime.component import requests_of
+from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.operations.status.status import StatusAnswer, summarize
+from raftlog.raft.server.component import requests_of
+from raftlog.utils import clock
 
 MEMBERS = {name: f"ws://{name}:8000" for name in "ab"}
 

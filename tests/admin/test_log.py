@@ -4,11 +4,11 @@ import contextlib
 
 import pytest
 
-from raftlog.cluster.entries import ALL_VALUES, Columns
+from raftlog.apply.transactions.write_set import FORMAT, Inserts, Statement, Updates, WriteSet, encode_write_set
+from raftlog.commands import codec
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.transactions.write_set import FORMAT, Inserts, Statement, Updates, WriteSet, encode_write_set
+from raftlog.operations.inspection.entries import ALL_VALUES, Columns
+from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from tests.management.raft.test_log import SESSION, START
 
 TABLES = {

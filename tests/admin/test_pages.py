@@ -8,13 +8,13 @@ from django.db import OperationalError
 from django.urls import clear_script_prefix, set_script_prefix
 from msgspec.structs import replace
 
-from raftlog.cluster.entries import ALL_VALUES
-from raftlog.cluster.report import ClusterReport, MemberReport, MemberStatus
-from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.entries import COMMAND, EntryBatch, Run, client_payload
+from raftlog.commands import codec
 from raftlog.exceptions import ConfigurationChangeRefused
 from raftlog.management.raft.status import size
-from raftlog.state_machine.commands import codec
+from raftlog.operations.inspection.entries import ALL_VALUES
+from raftlog.operations.status.report import ClusterReport, MemberReport, MemberStatus
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.templatetags.raftlog_cluster import size_or_dash, with_code
 from tests.management.raft.test_log import SESSION, START
 

@@ -5,13 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog.cluster.entries import Columns
-from raftlog.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
-from raftlog.runtime.ports import APPLIED, FAILED
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.failures import encode_failure
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.failures import encode_failure
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
+from raftlog.apply.transactions.write_set import (
     FORMAT,
     Deletes,
     Inserts,
@@ -20,6 +16,10 @@ from raftlog.state_machine.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
+from raftlog.commands import codec
+from raftlog.operations.inspection.entries import Columns
+from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
+from raftlog.raft.server.ports import APPLIED, FAILED
 from tests.management.raft.test_log import SESSION, START
 
 TABLES = ["bank_account", "auth_group_permissions", "raftlog_idempotencykey", "without_a_model"]

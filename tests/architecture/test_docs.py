@@ -8,7 +8,7 @@ from pathlib import Path
 from django.db import OperationalError
 
 from raftlog import exceptions
-from raftlog.client import exceptions as transactions
+from raftlog.exceptions import base, database
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = (ROOT / "docs/reference/exceptions.md").read_text()
@@ -26,12 +26,12 @@ NODES_OWN = (
 
 
 def errors():
-    for module in (exceptions, transactions):
+    for module in (base, database):
         for name, error in vars(module).items():
             if not isinstance(error, type) or error.__module__ != module.__name__ or name == "RaftlogError":
                 continue
             if issubclass(error, OperationalError) or not issubclass(error, NODES_OWN):
-                yield f"{module.__name__}.{name}"
+                yield f"raftlog.exceptions.{name}"
 
 
 def test_each_error_is_in_the_reference():

@@ -6,7 +6,7 @@ import json
 import msgspec
 import pytest
 
-from raftlog.consensus.entries import KINDS
+from raftlog.raft.consensus.entries import KINDS
 from tests.formats import RELEASES, RENEW, UNRELEASED, advice, samples
 
 

@@ -15,38 +15,43 @@ from tests.architecture.source import PACKAGE, ROOT, imports
 # The layers, from top to bottom. A module imports only from its own layer and from those below.
 LAYERS: list[set[str]] = [
     {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
-    {"management", "deploy", "admin", "apps", "middleware", "channels", "routers", "files", "settings"},
+    {"management", "admin", "apps", "middleware", "channels", "routers", "files", "settings"},
     {"templatetags"},
     {"testing"},  # measures the contrib apps, too
     {"contrib"},
     {"models"},
     {"node"},
-    {"backup"},
-    {"backends", "checks", "package_checks"},
-    {"cluster"},
-    {"snapshots", "fingerprints"},
+    {"checks"},
+    {"backends"},
+    {"operations"},
+    {"snapshots"},
+    {"commands"},
+    {"uploads"},
+    {"feed"},
     {"client"},
-    {"state_machine"},
-    {"transport"},
-    {"runtime"},
-    {"storage"},
-    {"coordinator"},
-    {"consensus"},
-    {"aliases", "conf", "environment", "locations", "program", "signals", "exceptions", "log_fields"}
-    | {"loggers", "redaction"},
+    {"sql"},
+    {"apply"},
+    {"raft.transport"},
+    {"raft.server"},
+    {"raft.log"},
+    {"raft.coordinator"},
+    {"raft.consensus"},
+    {"raft"},  # only its docstring
+    {"conf", "signals"},
+    {"utils"},
+    {"exceptions"},
 ]
 ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
-SIBLINGS_APART = {("snapshots", "fingerprints"), ("fingerprints", "snapshots")}
 
 IMPURE = {
     *("django", "channels", "websockets", "asyncio", "concurrent", "logging", "os", "pathlib", "queue"),
     *("socket", "threading", "time"),
 }
 FORBIDDEN = {
-    "consensus": IMPURE,
-    "coordinator": IMPURE,
-    "storage": {"django", "channels", "websockets", "threading", "queue", "asyncio", "concurrent", "logging"},
-    "runtime": {"django", "channels", "websockets"},
+    "raft.consensus": IMPURE,
+    "raft.coordinator": IMPURE,
+    "raft.log": {"django", "channels", "websockets", "threading", "queue", "asyncio", "concurrent", "logging"},
+    "raft.server": {"django", "channels", "websockets"},
 }
 
 
@@ -61,7 +66,13 @@ def part_of(path: Path) -> str:
     relative = path.relative_to(PACKAGE)
     if relative.parts[0] == "testing" and relative.parts[1].removesuffix(".py") in TESTING_ON_TOP:
         return "testing on top"
-    return relative.parts[0] if len(relative.parts) > 1 else relative.stem
+    return layer_of(".".join(relative.with_suffix("").parts))
+
+
+def layer_of(name: str) -> str:
+    """`name` is that of a module or of something in it, without "raftlog."."""
+    first, second, *_ = [*name.split("."), ""]
+    return f"{first}.{second}" if f"{first}.{second}" in ABOVE else first
 
 
 def imported_names(path: Path) -> set[str]:
@@ -81,15 +92,15 @@ def violations(part: str, names: set[str]) -> list[str]:
         top, _, rest = name.partition(".")
         if top in FORBIDDEN.get(part, ()) or top in ("demo_site", "tests", "benchmarks"):
             found.append(f"{part} must not import {name}")
-        target = rest.partition(".")[0]
+        target = layer_of(rest)
         if top != "raftlog" or target not in ABOVE or target == part:
             continue
-        if ABOVE[target] < ABOVE[part] or (part, target) in SIBLINGS_APART:
+        if ABOVE[target] < ABOVE[part]:
             found.append(f"{part} imports {name}, which is not in a lower layer")
     return found
 
 
-def test_each_module_imports_only_what_stands_below_it():
+def test_each_module_imports_only_from_lower_layers():
     parts = {path: part_of(path) for path in modules() if path != PACKAGE / "__init__.py"}
     assert set(parts.values()) - set(ABOVE) == set(), "these have no place in the layers of this test"
     assert {path: found for path, part in parts.items() if (found := violations(part, imported_names(path)))} == {}
@@ -104,13 +115,13 @@ def test_the_package_itself_loads_none_of_its_modules():
 @pytest.mark.parametrize(
     ("part", "name"),
     [
-        ("consensus", "threading"),
-        ("consensus", "raftlog.storage.interface"),
-        ("storage", "threading"),
-        ("runtime", "django.conf"),
-        ("transport", "raftlog.state_machine.commands.codec"),
-        ("state_machine", "raftlog.client.propose"),
-        ("state_machine", "raftlog.snapshots.make"),
+        ("raft.consensus", "threading"),
+        ("raft.consensus", "raftlog.raft.log.interface"),
+        ("raft.log", "threading"),
+        ("raft.server", "django.conf"),
+        ("raft.transport", "raftlog.commands.codec"),
+        ("apply", "raftlog.client.propose"),
+        ("apply", "raftlog.snapshots.make"),
         ("testing", "demo_site.bank.models"),
     ],
 )
@@ -124,7 +135,7 @@ def test_imports_for_type_checkers_may_point_anywhere(tmp_path):
     assert imported_names(path) == {"untyped", "loaded"}
 
 
-@pytest.mark.parametrize("part", ["consensus", "storage", "runtime"])
+@pytest.mark.parametrize("part", ["raft.consensus", "raft.log", "raft.server"])
 def test_the_lower_layers_load_without_django(part):
     code = (
         "import pkgutil, importlib, sys\n"
@@ -137,11 +148,11 @@ def test_the_lower_layers_load_without_django(part):
 
 
 # The modules of raftlog that contrib may import, beside its own. Every project may import them.
-PUBLIC = {"exceptions", "log_fields", "program", "signals", "models", "middleware", "runtime.clock"}
+PUBLIC = {"exceptions", "utils.log_fields", "utils.program", "signals", "models", "middleware", "utils.clock"}
 
 
 def test_contrib_apps_use_the_public_api_only():
-    allowed = PUBLIC | set(raftlog.__all__) | {"runtime"}  # the package itself, for `from raftlog.runtime import clock`
+    allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path in sorted((PACKAGE / "contrib").rglob("*.py"))

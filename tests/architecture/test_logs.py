@@ -6,10 +6,10 @@ import re
 
 import pytest
 
-from raftlog import loggers
-from raftlog.consensus.events import Event
-from raftlog.log_fields import PREFIX, Fields, log_fields
-from raftlog.runtime.event_fields import FIELD_OF, event_fields, name_of
+from raftlog.raft.consensus.events import Event
+from raftlog.raft.server.event_fields import FIELD_OF, event_fields, name_of
+from raftlog.utils import loggers
+from raftlog.utils.log_fields import PREFIX, Fields, log_fields
 from tests.architecture.source import PACKAGE, ROOT, calls
 
 REFERENCE = (ROOT / "docs/reference/logs.md").read_text()

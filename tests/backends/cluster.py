@@ -7,10 +7,10 @@ import sqlite3
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
+from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.client.node_log import use_log
-from raftlog.coordinator.messages import AllocatedKeys
-from raftlog.state_machine.transactions.certify import ApplyResult
+from raftlog.raft.coordinator.messages import AllocatedKeys
 from tests.backends.conftest import contents
 
 

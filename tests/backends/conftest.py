@@ -8,12 +8,12 @@ import pytest
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
+from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.certify import ApplyStatus
 
 ALIAS = "replicated"
 
@@ -107,8 +107,8 @@ class Database:
         self.assert_fingerprints(scanned)
 
     def assert_fingerprints(self, versions) -> None:
+        from raftlog.apply.transactions.fingerprint import EMPTY
         from raftlog.backends.sqlite3.apply.applier import scan
-        from raftlog.state_machine.transactions.fingerprint import EMPTY
 
         schema = self.replica.applier.schema
         schema.refresh()

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest import mock
 
-from raftlog.backends import large_statements
+from raftlog.apply.transactions import altered, fragments, spool, step_builder
 from raftlog.backends.sqlite3.apply import references
-from raftlog.state_machine.transactions import altered, fragments, spool, step_builder
+from raftlog.sql import large_statements
 
 LOW = (
     (large_statements, "LARGE_ROWS", 1),

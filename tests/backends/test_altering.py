@@ -3,7 +3,7 @@
 import pytest
 from django.db import DatabaseError, models, transaction
 
-from raftlog.state_machine.transactions import altered
+from raftlog.apply.transactions import altered
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 

@@ -18,9 +18,9 @@ import raftlog
 from raftlog.admin.site import despite_outage
 from raftlog.client.effects import Effects
 from raftlog.exceptions import TransactionNotProposed
-from raftlog.runtime import clock
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.table_marks import ANY_ROWS
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.table_marks import ANY_ROWS
+from raftlog.utils import clock
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
 from tests.client.test_reads import Note, add_note
@@ -44,7 +44,7 @@ urlpatterns = [path("", lambda request: HttpResponse(str(Note.objects.count())))
 def now(monkeypatch):
     """A clock that stands still until a test moves it."""
     now = [clock.monotonic()]
-    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
+    monkeypatch.setattr("raftlog.utils.clock.monotonic", lambda: now[0])
     return now
 
 

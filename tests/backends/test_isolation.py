@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends import postgresql
 from tests.backends.cluster import Cluster
 from tests.waiting import wait_until

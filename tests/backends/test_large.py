@@ -9,11 +9,11 @@ from django.db import IntegrityError, OperationalError, models, transaction
 from django.db.models import Count, Exists, F, OuterRef, Subquery
 from django.db.models.functions import Concat, Now, Random, Upper
 
-from raftlog.client.exceptions import TransactionConflict, TransactionTooLarge
-from raftlog.state_machine.metadata.changes import TABLE, Group
-from raftlog.state_machine.transactions import fragments
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import HAS_REPLAYS, decode_write_set
+from raftlog.apply.metadata.changes import TABLE, Group
+from raftlog.apply.transactions import fragments
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.write_set import HAS_REPLAYS, decode_write_set
+from raftlog.exceptions.database import TransactionConflict, TransactionTooLarge
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 from tests.backends.conftest import Database

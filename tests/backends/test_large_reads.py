@@ -7,7 +7,7 @@ from django.db import transaction
 
 from raftlog.backends.sqlite3.capture import read_set
 from raftlog.backends.sqlite3.capture.read_set import Reads
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends.test_locked_rows import Room, make_hosts
 
 __all__ = ["make_hosts"]  # the fixture

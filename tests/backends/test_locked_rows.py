@@ -6,7 +6,7 @@ On PostgreSQL the second does not get the lock.
 import pytest
 from django.db import OperationalError, models, transaction
 
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 

@@ -11,7 +11,7 @@ from django.db import transaction
 from django.db.models import Count, Exists, Max, OuterRef, Q
 
 from raftlog.backends.sqlite3.sql.lookups import MAX_FOLLOWED
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends.tickets import Doc, Link, Note, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
 fresh = count(100)

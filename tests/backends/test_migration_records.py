@@ -7,7 +7,7 @@ from django.db import migrations, models
 from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.state import ProjectState
 
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.apply.transactions.write_set import decode_write_set
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 

@@ -16,10 +16,10 @@ import pytest
 from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.models import Case, Count, Exists, F, FilteredRelation, Max, OuterRef, Q, Subquery, When
 
-from raftlog.backends import conditions
+from raftlog.apply.sqlite import schema
+from raftlog.apply.transactions.versions import WrittenValues
 from raftlog.backends.sqlite3.sql import lookups
-from raftlog.state_machine.sqlite import schema
-from raftlog.state_machine.transactions.versions import WrittenValues
+from raftlog.sql import conditions
 from tests.backends.tickets import Link, Person, Tag, Team, Ticket, race, two_hosts
 from tests.seeds import seeds
 

@@ -11,10 +11,10 @@ from operator import or_
 import pytest
 from django.db import connection, transaction
 
-from raftlog.consensus.entries import TRANSACTION
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.table_marks import EVERYTHING
-from raftlog.state_machine.transactions.changed_tables import marks_of_transaction
+from raftlog.apply.transactions.changed_tables import marks_of_transaction
+from raftlog.raft.consensus.entries import TRANSACTION
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.table_marks import EVERYTHING
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
 

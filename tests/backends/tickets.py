@@ -10,7 +10,7 @@ from django.apps import AppConfig
 from django.apps.registry import Apps
 from django.db import IntegrityError, models, transaction
 
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 

@@ -9,8 +9,8 @@ from rich.console import Console
 
 from benchmarks import guard
 from benchmarks.guard import RATIOS, RECORDED, collapsed, show, turn_seconds
-from raftlog.consensus.entries import KEY
-from raftlog.runtime.ports import APPLIED, Outcome
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.server.ports import APPLIED, Outcome
 
 BEFORE = {"latency": 0.4, "clients": 2.0}  # the recorded ratios
 

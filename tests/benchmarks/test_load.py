@@ -3,9 +3,9 @@
 import pytest
 
 from benchmarks import load
-from raftlog.consensus.entries import HEADER_BYTES, KEY, client_header
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime.ports import APPLIED, UNKNOWN, Outcome
+from raftlog.raft.consensus.entries import HEADER_BYTES, KEY, client_header
+from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome
 
 
 class Node:

@@ -15,8 +15,8 @@ from typing import Any
 
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from raftlog.transport.client import NodeClient
+from raftlog.raft.transport.client import NodeClient
+from raftlog.utils import clock
 from tests.browser.film import Film
 from tests.browser.pages import ROOT
 

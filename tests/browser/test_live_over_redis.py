@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import free_ports
+from raftlog.utils import clock
 from tests import services
 from tests.browser.pages import Tab, running_site
 from tests.browser.test_cluster_pages import browser  # noqa: F401  (a fixture)

@@ -8,7 +8,7 @@ import urllib.request
 import pytest
 
 from demo_site.room.story import SETUP
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.browser.pages import IMAGES
 from tests.browser.policy import violations_of
 from tests.browser.room_page import Demo, RoomPage

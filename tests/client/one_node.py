@@ -9,9 +9,9 @@ from django.db import connections
 
 from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, use_log
-from tests.state_machine.conftest import default_database
-from tests.state_machine.node import OneNode
-from tests.state_machine.primary import queues_commands
+from tests.apply.conftest import default_database
+from tests.apply.node import OneNode
+from tests.apply.primary import queues_commands
 
 
 def sqlite_settings(directory):

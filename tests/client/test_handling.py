@@ -10,9 +10,9 @@ from django.urls import path
 
 import raftlog
 from raftlog.client.effects import ATTEMPTS
-from raftlog.client.exceptions import TransactionNotProposed
 from raftlog.client.handling import TABLE, Retry, handling_of
 from raftlog.exceptions import PayloadTooLarge, RaftlogError
+from raftlog.exceptions.database import TransactionNotProposed
 
 ROOT = Path(raftlog.__file__).parent
 HANDLING = {name: handling for handling, names in TABLE.items() for name in names}

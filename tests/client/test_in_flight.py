@@ -14,7 +14,7 @@ from django.http import HttpResponse, StreamingHttpResponse
 from django.urls import path
 
 from raftlog.client import in_flight
-from raftlog.storage.markers import REQUESTS, mark
+from raftlog.raft.log.markers import REQUESTS, mark
 from tests.waiting import wait_until
 
 

@@ -13,18 +13,18 @@ from django.db import IntegrityError, connections, models, transaction
 from raftlog import retry_on_conflict
 from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.client.command import command
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import (
+from raftlog.client.node_log import NodeLog, log_for
+from raftlog.client.read_rounds import current_rounds
+from raftlog.commands.decorator import command
+from raftlog.exceptions.database import (
     DatabaseMissing,
     ReadNotConfirmed,
     TransactionConflict,
     TransactionNotProposed,
     TransactionOutcomeUnknown,
 )
-from raftlog.client.node_log import NodeLog, log_for
-from raftlog.client.read_rounds import current_rounds
-from raftlog.state_machine.sqlite.schema import Schema
 from tests.backends.conftest import SCHEMA
 from tests.client.one_node import one_node, sqlite_settings
 

@@ -4,9 +4,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftlog.apply.transactions.write_set import FORMAT, NEEDS_ONLY_PRIMARY, WriteSet
 from raftlog.client import node_log
-from raftlog.client.exceptions import ReadNotConfirmed
-from raftlog.state_machine.transactions.write_set import FORMAT, NEEDS_ONLY_PRIMARY, WriteSet
+from raftlog.exceptions.database import ReadNotConfirmed
 
 
 @pytest.mark.parametrize("error", [None, ReadNotConfirmed("there is no leader")], ids=["confirmed", "outage"])

@@ -7,10 +7,10 @@ import threading
 import pytest
 
 from raftlog.client import read_rounds
-from raftlog.client.exceptions import ReadNotConfirmed
 from raftlog.client.read_rounds import ReadRounds
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime import clock
+from raftlog.exceptions.database import ReadNotConfirmed
+from raftlog.utils import clock
 
 
 class Node:

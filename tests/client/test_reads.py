@@ -14,15 +14,15 @@ from django.test import RequestFactory, TestCase
 from django.views import View
 
 import raftlog
-from raftlog.client.command import command
 from raftlog.client.node_log import NodeLog, use_log
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.transaction_log import InlineLog
-from raftlog.runtime import clock
-from raftlog.runtime.lease_page import Lease
+from raftlog.commands.decorator import command
+from raftlog.raft.server.lease_page import Lease
+from raftlog.utils import clock
+from tests.apply.conftest import default_database
 from tests.backends import postgresql
 from tests.client.one_node import one_node
-from tests.state_machine.conftest import default_database
 from tests.waiting import wait_until
 
 
@@ -187,7 +187,7 @@ def test_linearizable_without_a_leader_or_node_raises_an_error_with_advice(node)
 
 def test_max_staleness_uses_one_answer_until_it_is_too_old(node, monkeypatch):
     now = [clock.monotonic() // 1 + 1000]
-    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
+    monkeypatch.setattr("raftlog.utils.clock.monotonic", lambda: now[0])
     with raftlog.max_staleness(10):
         assert node.reads == 1
     now[0] += 4

@@ -8,10 +8,10 @@ from django.conf.urls.i18n import i18n_patterns
 from django.urls import clear_url_caches, get_resolver, include, path, re_path, register_converter, set_urlconf
 from django.urls.converters import StringConverter
 
+from raftlog.apply.metadata.sessions import this_program
 from raftlog.client import in_flight, waits
 from raftlog.client.request_name import request_name
 from raftlog.exceptions import NoLeader
-from raftlog.state_machine.metadata.sessions import this_program
 
 
 class Querying(StringConverter):

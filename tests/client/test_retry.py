@@ -20,11 +20,11 @@ from django.urls import path
 from rest_framework.decorators import api_view
 
 from raftlog import retry_on_conflict
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.client import effects
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.exceptions.database import TransactionConflict
 
 ALIAS = "replicated"
 

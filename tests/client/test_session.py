@@ -5,11 +5,11 @@ import pytest
 
 from raftlog.client import propose
 from raftlog.client import session as client_session
-from raftlog.client.command import Command
-from raftlog.consensus.entries import KEY, OPEN_SESSION, client_header
+from raftlog.commands import codec
+from raftlog.commands.decorator import Command
 from raftlog.exceptions import NodeUnavailable, OutcomeUnknown, SessionExpired
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, REFUSED, Outcome
-from raftlog.state_machine.commands import codec
+from raftlog.raft.consensus.entries import KEY, OPEN_SESSION, client_header
+from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, REFUSED, Outcome
 
 
 def take(ctx, *, amount: int) -> int:

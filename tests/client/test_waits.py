@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.client import waits
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 
 class Clock:

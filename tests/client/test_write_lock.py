@@ -10,14 +10,14 @@ import threading
 import pytest
 from django.db import connections, transaction
 
+from raftlog.apply.metadata.sessions import SESSION_TTL
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.client import propose
 from raftlog.client import write_lock as cluster_write_locks
-from raftlog.client.exceptions import TransactionNotProposed, WriteLockLost
 from raftlog.client.node_log import log_for
-from raftlog.consensus.entries import KEY, TRANSACTION, client_header
-from raftlog.coordinator.messages import ClaimAnswer, ClaimStatus
-from raftlog.state_machine.metadata.sessions import SESSION_TTL
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.exceptions.database import TransactionNotProposed, WriteLockLost
+from raftlog.raft.consensus.entries import KEY, TRANSACTION, client_header
+from raftlog.raft.coordinator.messages import ClaimAnswer, ClaimStatus
 from tests.client.one_node import one_node, sqlite_settings
 from tests.waiting import wait_until
 

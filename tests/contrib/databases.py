@@ -6,9 +6,9 @@ from django.db import connection, connections
 from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, log_replaced, use_log
 from raftlog.client.transaction_log import InlineLog
+from tests.apply.conftest import default_database
+from tests.apply.node import OneNode
 from tests.backends import postgresql as databases
-from tests.state_machine.conftest import default_database
-from tests.state_machine.node import OneNode
 
 
 def make_tables(*models):

@@ -7,10 +7,10 @@ import pytest
 from raftlog import contrib
 from raftlog.client import propose
 from raftlog.contrib.locks import models, renew
-from raftlog.runtime import clock
-from tests.state_machine.conftest import postgresql_database, sqlite_database
-from tests.state_machine.log import START
-from tests.state_machine.node import OneNode
+from raftlog.utils import clock
+from tests.apply.conftest import postgresql_database, sqlite_database
+from tests.apply.log import START
+from tests.apply.node import OneNode
 from tests.waiting import wait_until
 
 MODELS = (models.LockClock, models.Claim, models.NewestToken, models.Done)

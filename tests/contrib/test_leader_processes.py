@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes

@@ -6,12 +6,12 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_state_machine_as_test
 
-from raftlog.consensus.log_time import MAX_STEERING
+from raftlog.commands.context import CommandContext
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.exceptions import LockLost
 from raftlog.contrib.locks.lease import SURE
 from raftlog.contrib.locks.models import Claim, Done, LockClock
-from raftlog.state_machine.commands.context import CommandContext
+from raftlog.raft.consensus.log_time import MAX_STEERING
 from tests.contrib.locks import MODELS, lock_tables
 
 SECOND = 1_000_000

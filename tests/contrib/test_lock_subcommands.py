@@ -21,7 +21,7 @@ from raftlog.contrib.locks import run_command as running
 from raftlog.contrib.locks.models import Claim, Done
 from raftlog.exceptions import NoLeader
 from raftlog.management.raft import only_on_leader
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.waiting import wait_until
 
 

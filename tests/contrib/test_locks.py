@@ -11,6 +11,7 @@ from django.db import connection, transaction
 
 import raftlog
 from raftlog import contrib
+from raftlog.commands.idempotency_key import next_key, numbered_keys
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
@@ -18,8 +19,7 @@ from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim, NewestToken
 from raftlog.exceptions import InsideTransaction, NodeDiverged, NodeUnavailable, NotMigrated
 from raftlog.models import IdempotencyKey
-from raftlog.runtime import clock
-from raftlog.state_machine.commands.idempotency_key import next_key, numbered_keys
+from raftlog.utils import clock
 from tests.waiting import wait_until
 
 HELD = Claim.objects.filter(token__isnull=False)

@@ -10,12 +10,12 @@ from django.db import IntegrityError, connection, connections, models, transacti
 from django.db.transaction import TransactionManagementError
 
 from raftlog import retry_on_conflict
+from raftlog.commands.context import CommandContext
 from raftlog.contrib import sequences
 from raftlog.contrib.sequences import api
 from raftlog.contrib.sequences.models import Sequence
-from raftlog.state_machine.commands.context import CommandContext
+from tests.apply.log import START
 from tests.contrib.databases import inline, make_tables, node, node_file, postgresql  # noqa: F401
-from tests.state_machine.log import START
 
 NEW_YEAR = datetime.date(2026, 12, 31), datetime.date(2027, 1, 1)
 
@@ -213,8 +213,8 @@ def test_threads_draw_every_number_exactly_once(inline):  # noqa: F811
 
 def test_commands_draw_through_the_log(node):  # noqa: F811
     make_tables(Sequence)
-    from raftlog.client.command import Command
-    from raftlog.state_machine.commands.registry import registry
+    from raftlog.commands.decorator import Command
+    from raftlog.commands.registry import registry
 
     def number(ctx, *, fail: bool = False) -> int:
         drawn = sequences.allocate(ctx, "invoice")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 pytestmark = pytest.mark.processes
 

@@ -3,8 +3,8 @@
 import pytest
 
 from demo_site.room.held import PIECE, Gate, Pace
-from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
 
 
 class Clock:

@@ -1,9 +1,9 @@
 """The page gets a name for each new entry, also from a leader that was started again."""
 
 from demo_site.room.witness import TAIL, newest_entries
-from raftlog.consensus.entries import NO_OP_PAYLOAD
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.state import TermRun
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.state import TermRun
 
 
 def told(log, after):

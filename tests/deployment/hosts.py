@@ -20,7 +20,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from raftlog.transport.certificates import Certificates, make_certificates
+from raftlog.raft.transport.certificates import Certificates, make_certificates
 from tests.deployment.customers import enter_namespace
 from tests.postgresql_server import PostgresqlServer
 from tests.waiting import wait_until

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.transport.certificates import Certificates, make_certificates
+from raftlog.raft.transport.certificates import Certificates, make_certificates
 from tests import services
 from tests.architecture.source import ROOT
 from tests.deployment.customers import Customer, status_of

@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+from raftlog.apply.transactions.certify import APPLIED
 from raftlog.backends.postgresql import interceptor as postgresql_control
 from raftlog.backends.postgresql.apply import applier as postgresql_applier
 from raftlog.backends.postgresql.capture import settings as postgresql_settings
@@ -17,7 +18,6 @@ from raftlog.backends.postgresql.schema import altering as postgresql_altering
 from raftlog.backends.sqlite3.apply import entry as sqlite_entry
 from raftlog.backends.sqlite3.locks import pause
 from raftlog.backends.sqlite3.schema import altering as sqlite_altering
-from raftlog.state_machine.transactions.certify import APPLIED
 from tests.simulation.mutation import Patch, patched
 
 

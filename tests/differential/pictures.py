@@ -9,9 +9,9 @@ import sqlite3
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftlog.apply.transactions.table_schema import is_replicated, quoted
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.virtual_contents import answers
-from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
 
 # The columns of a search table, and of the list of its words. Those that begin with `any` hold a row's key.
 SEARCH: Final = (["any", "mark"], ["word", "any", "column", "place"])

@@ -15,8 +15,8 @@ from typing import Any, Final
 from django.db import connections, migrations, models, transaction
 from django.db.migrations.state import ProjectState
 
+from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.transaction import State
-from raftlog.state_machine.transactions.write_set import Replay
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.differential.steps import APP, NAMES, Step

@@ -12,14 +12,14 @@ import msgspec
 from msgspec import inspect
 
 import raftlog
-from raftlog.cluster.entries import ALL_VALUES, KIND_NAMES, describe_entry, plain
-from raftlog.consensus import entries as kinds
-from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.state_machine import features
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.files.change import FileChange, encode_change
-from raftlog.state_machine.transactions import write_set
-from raftlog.transport import frames, handshake
+from raftlog.apply import features
+from raftlog.apply.transactions import write_set
+from raftlog.commands import codec
+from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, describe_entry, plain
+from raftlog.raft.consensus import entries as kinds
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.transport import frames, handshake
+from raftlog.uploads.change import FileChange, encode_change
 
 # Structs that never leave a process. Every other struct needs a fixture, and so does each type in its fields.
 IN_MEMORY = {

@@ -7,13 +7,13 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.test import override_settings
 
-from raftlog.cluster.report import NodeStatus
-from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import NodeUnavailable
 from raftlog.management import confirm
 from raftlog.management.raft import backup, recover
-from raftlog.storage import open_storage
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.log import open_storage
 
 
 def raft(*arguments):

@@ -7,11 +7,11 @@ import itertools
 import pytest
 from django.core.management import CommandError, call_command
 
-from raftlog.cluster import members
-from raftlog.cluster.report import MemberStatus, NodeStatus
-from raftlog.consensus.configuration import Configuration, Server, configuration_as_data, configuration_from_data
-from raftlog.consensus.membership import _joint
 from raftlog.node.status import former_members
+from raftlog.operations.membership import members
+from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data, configuration_from_data
+from raftlog.raft.consensus.membership import _joint
 
 SERVERS = {name: Server(f"ws://{name}:1", name * 32, priority) for priority, name in enumerate("abc")}
 THREE = Configuration("c" * 32, SERVERS, tuple("abc"))

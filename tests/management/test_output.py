@@ -54,7 +54,7 @@ def test_brackets_in_a_table_are_not_markup():
 
 def test_long_work_prints_a_line_from_time_to_time_outside_a_terminal(monkeypatch):
     stream, now = io.StringIO(), 0
-    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now)
+    monkeypatch.setattr("raftlog.utils.clock.monotonic", lambda: now)
     with Output(stream).progress("copy") as on_progress:
         for now in range(20):
             on_progress(now, 20, *["verify"] * (now >= 15))

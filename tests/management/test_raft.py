@@ -16,7 +16,6 @@ from django.db import DatabaseError, OperationalError
 from django.test import override_settings
 
 from raftlog import conf
-from raftlog.cluster.report import NodeStatus
 from raftlog.exceptions import (
     AddressInUse,
     DatabaseExchanged,
@@ -28,7 +27,8 @@ from raftlog.exceptions import (
 )
 from raftlog.management.commands.raft import Command, find_subcommands, help_of
 from raftlog.management.raft import add, check, run, status
-from raftlog.storage.data_directory import damaged, read_last_end
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.log.data_directory import damaged, read_last_end
 
 ROOT = Path(__file__).parents[2]
 MEMBERS = {"a": "ws://127.0.0.1:1001", "b": "ws://127.0.0.1:1002", "c": "ws://127.0.0.1:1003"}
@@ -77,7 +77,7 @@ for name in sys.argv[1:]:
     find_subcommands(name)
     print(json.dumps([name, list(sys.modules)]))
 """
-NODE = {"raftlog.runtime.server", "channels", "daphne", "twisted", "prometheus_client"}
+NODE = {"raftlog.raft.server.server", "channels", "daphne", "twisted", "prometheus_client"}
 READ_OR_WRITE_BACKUPS = {"backup", "check", "init", "leave", "recover", "repair", "restore"}
 
 
@@ -88,7 +88,16 @@ def test_a_subcommand_imports_only_what_it_uses():
     output = subprocess.check_output([sys.executable, "-c", LOADED, *names], cwd=ROOT, env=environment, timeout=60)
     loaded = dict(map(json.loads, output.splitlines()))
     for name in names:
-        unused = NODE if name in READ_OR_WRITE_BACKUPS else {*NODE, "raftlog.backup", "raftlog.consensus.raft"}
+        unused = (
+            NODE
+            if name in READ_OR_WRITE_BACKUPS
+            else {
+                *NODE,
+                "raftlog.operations.backup.restore",
+                "raftlog.operations.backup.make",
+                "raftlog.raft.consensus.raft",
+            }
+        )
         assert unused.intersection(loaded[name]) == set(), f"raft {name}"
 
 
@@ -109,10 +118,10 @@ def started(monkeypatch):
     return started
 
 
-LOG_ONLY = {"NODE_ID": "a", "MEMBERS": MEMBERS, "STATE_MACHINE": "log"}
+NODE_A = {"NODE_ID": "a", "MEMBERS": MEMBERS}
 
 
-@override_settings(RAFTLOG=LOG_ONLY)
+@override_settings(RAFTLOG=NODE_A)
 def test_run_prints_its_node_and_its_address(started):
     code, output = raft("run", "--bind", "0.0.0.0:9000")
     assert code == 0
@@ -121,13 +130,13 @@ def test_run_prints_its_node_and_its_address(started):
     assert "listening on 0.0.0.0:9000, reached at ws://127.0.0.1:1001" in output
 
 
-@override_settings(RAFTLOG=LOG_ONLY)
+@override_settings(RAFTLOG=NODE_A)
 def test_the_exit_code_of_the_node_is_that_of_run(monkeypatch, started):
     monkeypatch.setattr(run, "run_node", lambda *args, **options: 2)
     assert raft("run")[0] == 2
 
 
-@override_settings(RAFTLOG=LOG_ONLY)
+@override_settings(RAFTLOG=NODE_A)
 def test_an_error_at_the_start_is_printed(monkeypatch, started):
     def run_node(*args, **options):
         raise DirectoryInUse("the directory is used by process 17")
@@ -169,7 +178,7 @@ def test_an_error_at_the_start_is_kept_for_raft_status(monkeypatch, started, tmp
         raise error
 
     monkeypatch.setattr(run, "run_node", run_node)
-    with override_settings(RAFTLOG=LOG_ONLY | {"DATA_DIR": tmp_path}), pytest.raises(CommandError):
+    with override_settings(RAFTLOG=NODE_A | {"DATA_DIR": tmp_path}), pytest.raises(CommandError):
         raft("run")
     end = read_last_end(tmp_path)
     assert (end.condition, end.reason) == (condition, f"{type(error).__name__}: {error}")
@@ -182,7 +191,7 @@ def test_run_refuses_wrong_settings_by_key(started):
     assert started == []
 
 
-@override_settings(RAFTLOG=LOG_ONLY)
+@override_settings(RAFTLOG=NODE_A)
 def test_a_bind_that_cannot_be_understood_is_refused(started):
     with pytest.raises(CommandError, match="--bind x:y: the port must be"):
         raft("run", "--bind", "x:y")

@@ -12,15 +12,15 @@ from django.core.management import CommandError
 from django.db import connection
 from django.test import override_settings
 
-from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.consensus.entries import EntryBatch, Run
-from raftlog.consensus.state import HardState
 from raftlog.management.output import Output
 from raftlog.management.raft.verify import check_database
-from raftlog.storage.data_directory import parse_segment_name
-from raftlog.storage.filesystem import SECTOR_BYTES
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.consensus.entries import EntryBatch, Run
+from raftlog.raft.consensus.state import HardState
+from raftlog.raft.log.data_directory import parse_segment_name
+from raftlog.raft.log.filesystem import SECTOR_BYTES
 from tests.management.test_raft import MEMBERS, raft
-from tests.storage.helpers import batch, opened
+from tests.raft.log.helpers import batch, opened
 
 
 @pytest.fixture

@@ -13,13 +13,13 @@ from django.urls import path
 
 import raftlog.middleware
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import use_log
 from raftlog.client.retry import _watch
 from raftlog.client.transaction_log import InlineLog
+from raftlog.exceptions.database import TransactionConflict
 from raftlog.models import IdempotencyKey
-from tests.state_machine.conftest import migrated_sqlite
-from tests.state_machine.warehouse.models import Item
+from tests.apply.conftest import migrated_sqlite
+from tests.apply.warehouse.models import Item
 
 ALL = [f"raftlog.middleware.{name}" for name in raftlog.middleware.__all__]
 IDEMPOTENCY, RETRY, _ = ALL

@@ -9,7 +9,7 @@ from django.test import RequestFactory
 
 from raftlog.client import in_flight
 from raftlog.middleware import RetryConflictsMiddleware, ServiceUnavailableMiddleware, event_streams
-from raftlog.storage.markers import DRAINED, END_STREAMS, mark
+from raftlog.raft.log.markers import DRAINED, END_STREAMS, mark
 
 EVENTS = "text/event-stream; charset=utf-8"
 

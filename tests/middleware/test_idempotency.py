@@ -14,21 +14,21 @@ from django.test import Client, RequestFactory, override_settings
 from django.urls import path
 
 import raftlog
-from raftlog.client import propose
-from raftlog.client.exceptions import TransactionOutcomeUnknown
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.propose import refuse_inside_transaction
 from raftlog.contrib.locks.models import Claim
 from raftlog.exceptions import NoLeader
+from raftlog.exceptions.database import TransactionOutcomeUnknown
 from raftlog.middleware import IdempotencyMiddleware
 from raftlog.middleware import idempotency as module
 from raftlog.models import IdempotencyKey
-from raftlog.state_machine.commands.idempotency_key import IdempotencyName
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.testing.inline import Inline
-from tests.state_machine.conftest import migrated_sqlite
-from tests.state_machine.warehouse import commands
-from tests.state_machine.warehouse.models import Item
+from tests.apply.conftest import migrated_sqlite
+from tests.apply.warehouse import commands
+from tests.apply.warehouse.models import Item
 
 # One item for each run of a view: the data that it has seen.
 RUNS = []
@@ -475,7 +475,7 @@ def test_a_view_whose_command_was_not_proposed_can_be_repeated():
 
 def test_a_proposal_inside_a_transaction_names_non_atomic_requests():
     with pytest.raises(raftlog.exceptions.InsideTransaction, match="non_atomic_requests"), transaction.atomic():
-        propose.refuse_inside_transaction("default", "x")
+        refuse_inside_transaction("default", "x")
 
 
 def test_a_subclass_can_choose_the_scope():

@@ -14,7 +14,7 @@ from django.urls import path
 from django.utils import translation
 from django.utils.translation import trans_real
 
-from raftlog.client.command import command
+from raftlog.commands.decorator import command
 from raftlog.exceptions import CommandNotSupported, NotProposed
 from tests.client.one_node import one_node, sqlite_settings
 

@@ -5,12 +5,12 @@ from unittest.mock import MagicMock
 import pytest
 
 from raftlog.client.waits import Activity, ProcessReport, WaitEvent
-from raftlog.cluster.activity import NodeActivity
-from raftlog.coordinator.claims import Claims
-from raftlog.coordinator.messages import CoordinatorResponse
 from raftlog.node.activity import COMMITTING, ActivityMonitor
-from raftlog.runtime import clock
-from raftlog.runtime.apply_pace import NOW, ApplyPace
+from raftlog.operations.status.activity import NodeActivity
+from raftlog.raft.coordinator.claims import Claims
+from raftlog.raft.coordinator.messages import CoordinatorResponse
+from raftlog.raft.server.apply_pace import NOW, ApplyPace
+from raftlog.utils import clock
 
 HOLDER = "GET /write/ (node b) has held its transaction's locks for 4.0 s"
 

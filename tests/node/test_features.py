@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog.consensus.configuration import Configuration, Server
+from raftlog.apply import features
 from raftlog.node.features import Features
-from raftlog.state_machine import features
-from raftlog.transport.handshake import PEER, RemoteHello
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.transport.handshake import PEER, RemoteHello
 
 
 class Leader:

@@ -1,8 +1,8 @@
 """A node remembers when it applied its newest entries, and the page "Log" shows that time."""
 
 from raftlog.admin.log import add_outcomes
-from raftlog.cluster.entries import ALL_VALUES
 from raftlog.node.history import History
+from raftlog.operations.inspection.entries import ALL_VALUES
 
 
 def times_on_page(monkeypatch, first, last):
@@ -10,7 +10,7 @@ def times_on_page(monkeypatch, first, last):
     history = History("a")
     for second in (1, 2, 3):
         with monkeypatch.context() as patch:
-            patch.setattr("raftlog.runtime.clock.wall_microseconds", lambda second=second: second * 1_000_000)
+            patch.setattr("raftlog.utils.clock.wall_microseconds", lambda second=second: second * 1_000_000)
             history.note_applied(10 * second, [])
     monkeypatch.setattr("raftlog.admin.log.ask", lambda _, name, indices, timeout: history.applied_between(indices))
     entries = [{"index": index} for index in range(last, first - 1, -1)]

@@ -2,15 +2,15 @@
 
 import pytest
 
+from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog import conf, signals
-from raftlog.consensus.events import BecameCandidate, BecameLeader, LeaderFound, SteppedDown, VoteGranted
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.log_base import LogBase
-from raftlog.consensus.state import TermRun
 from raftlog.exceptions import DirectoryInUse, IdentityMismatch, LogLost
 from raftlog.node.history import leader_after
 from raftlog.node.node import Node, check_position
-from raftlog.runtime.log_only import LogOnlyStateMachine
+from raftlog.raft.consensus.events import BecameCandidate, BecameLeader, LeaderFound, SteppedDown, VoteGranted
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.state import TermRun
 
 CLUSTER, OTHER_CLUSTER = "c" * 32, "d" * 32
 

@@ -6,27 +6,32 @@ import threading
 import msgspec
 import pytest
 
+from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog import conf
 from raftlog.client.answer import PendingAnswer
-from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.consensus.entries import OPEN_SESSION, EntryBatch, Run, client_payload
-from raftlog.consensus.state import HardState
-from raftlog.coordinator.messages import ClaimStatus, WriteLockClaim
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
 from raftlog.node import one_voter as host
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
 from raftlog.node.run import start_when_free
-from raftlog.runtime.log_only import LogOnlyStateMachine
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED
-from raftlog.storage import open_storage
-from raftlog.storage.interest import Interest
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.consensus.entries import OPEN_SESSION, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.state import HardState
+from raftlog.raft.coordinator.messages import ClaimStatus, WriteLockClaim
+from raftlog.raft.log import open_storage
+from raftlog.raft.log.interest import Interest
+from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED
 from tests.waiting import wait_until
+
+
+@pytest.fixture(autouse=True)
+def _without_a_database(monkeypatch):
+    monkeypatch.setattr(Node, "make_state_machine", lambda node: LogOnlyStateMachine())
 
 
 @pytest.fixture
 def settings(tmp_path):
-    return conf.load_settings({"DATA_DIR": str(tmp_path / "raft"), "STATE_MACHINE": "log"})
+    return conf.load_settings({"DATA_DIR": str(tmp_path / "raft")})
 
 
 @pytest.fixture
@@ -139,7 +144,7 @@ def test_a_proposal_is_not_proposed_if_another_process_stays_the_node(make, sett
 
 
 def test_the_log_and_not_the_settings_says_how_many_voters_there_are(settings, make):
-    raw = {"DATA_DIR": str(settings.data_dir), "STATE_MACHINE": "log"}
+    raw = {"DATA_DIR": str(settings.data_dir)}
     several = conf.load_settings({**raw, "MEMBERS": {"node1": "ws://127.0.0.1:1", "b": "ws://127.0.0.1:2"}})
     with pytest.raises(NodeUnavailable, match=r"manage\.py raft run"):
         propose(HostProposer(several))
@@ -274,7 +279,7 @@ def test_a_read_without_an_answer_names_the_process_that_is_the_node(make, setti
 
 
 def test_a_read_without_a_node_and_with_several_voters_says_how_to_start_one(settings):
-    raw = {"DATA_DIR": str(settings.data_dir), "STATE_MACHINE": "log"}
+    raw = {"DATA_DIR": str(settings.data_dir)}
     several = conf.load_settings({**raw, "MEMBERS": {"node1": "ws://127.0.0.1:1", "b": "ws://127.0.0.1:2"}})
     with pytest.raises(NodeUnavailable, match=r"manage\.py raft run"):
         read(HostProposer(several))

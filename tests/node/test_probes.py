@@ -6,11 +6,11 @@ import threading
 
 import pytest
 
-from raftlog.cluster.report import NodeStatus
 from raftlog.node import probes
-from raftlog.node.probe_paths import FRESH, HEALTHZ, METRICS, READYZ
 from raftlog.node.probes import Probes
 from raftlog.node.readiness import Obstacle
+from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, METRICS, READYZ
+from raftlog.operations.status.report import NodeStatus
 
 DISK_FULL = "the disk is full: no room for /srv/shop/raft/log-0000000001.segment"
 

@@ -2,12 +2,12 @@
 
 import pytest
 
+from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog import conf
 from raftlog.exceptions import ConfigurationChangeRefused
 from raftlog.node.node import Node
 from raftlog.node.requests import NodeRequests
-from raftlog.runtime.component import requests_of
-from raftlog.runtime.log_only import LogOnlyStateMachine
+from raftlog.raft.server.component import requests_of
 from tests.waiting import wait_until
 
 

@@ -1,8 +1,8 @@
 """Settings that turn raftlog into a later release, whose feature version changes certification."""
 
+from raftlog.apply import features
+from raftlog.apply.transactions.certify import ApplyStatus, Refused
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
-from raftlog.state_machine import features
-from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
 from raftlog.testing.node_settings import *  # noqa: F403
 
 features.SUPPORTED = NEXT = features.SUPPORTED + 1

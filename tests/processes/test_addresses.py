@@ -43,9 +43,7 @@ def wait_for_addresses(cluster, addresses):
 
 
 def test_the_cluster_follows_nodes_to_new_addresses(tmp_path):
-    with HostCluster(
-        3, tmp_path, settings_module="benchmarks.site.settings", options={"STATE_MACHINE": "log"}
-    ) as cluster:
+    with HostCluster(3, tmp_path, settings_module="benchmarks.log_only.settings") as cluster:
         cluster.start()
         cluster.wait_for_leader(TIMEOUT)
         addresses = {node.node_id: node.address for node in cluster}

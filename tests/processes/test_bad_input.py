@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.consensus.entries import CONFIGURATION, NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.consensus.messages import TimeoutNow
 from raftlog.exceptions import HandshakeRefused, NodeUnavailable, RaftlogError, TransportError
-from raftlog.runtime import clock
-from raftlog.transport.client import NodeClient
-from raftlog.transport.handshake import Identity
-from tests.consensus.messages import acknowledgement, append_entries
+from raftlog.raft.consensus.entries import CONFIGURATION, NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.consensus.messages import TimeoutNow
+from raftlog.raft.transport.client import NodeClient
+from raftlog.raft.transport.handshake import Identity
+from raftlog.utils import clock
 from tests.hosts import HostCluster
-from tests.transport.conftest import Answers, ReadChannel
+from tests.raft.consensus.messages import acknowledgement, append_entries
+from tests.raft.transport.conftest import Answers, ReadChannel
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes

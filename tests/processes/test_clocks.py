@@ -6,7 +6,7 @@ import time
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.torture.wrong_clocks import WrongClocks
 

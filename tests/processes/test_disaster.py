@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from raftlog.client.session import ClientSession
-from raftlog.runtime.ports import APPLIED
-from raftlog.state_machine.commands import codec
+from raftlog.commands import codec
+from raftlog.raft.server.ports import APPLIED
 from tests.hosts import HostCluster
 from tests.processes.recipes import follow
 from tests.waiting import wait_until

@@ -10,8 +10,8 @@ import subprocess
 
 import pytest
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import leader_of
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.processes.recipes import follow
 from tests.services import missing
@@ -167,7 +167,7 @@ def let_a_sync_fail(cluster, load):
 
 def test_a_follower_whose_every_sync_outlasts_an_election_timeout_asks_for_no_election(tmp_path):
     """Its leader's heartbeats lie unread meanwhile, and the leader is not lost (rule: one disk writer)."""
-    options = {"ELECTION_TIMEOUT": 0.5, "STATE_MACHINE": "log"}
+    options = {"ELECTION_TIMEOUT": 0.5}
     settings = "tests.processes.disk_settings"
     with HostCluster(3, tmp_path, settings_module=settings, options=options) as cluster:
         for node in cluster:

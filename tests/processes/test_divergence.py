@@ -11,7 +11,7 @@ import subprocess
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.processes.test_orm import contents
 

@@ -5,8 +5,8 @@ import sqlite3
 
 import pytest
 
+from raftlog.apply.features import SUPPORTED as OLD
 from raftlog.exceptions import RaftlogError
-from raftlog.state_machine.features import SUPPORTED as OLD
 from tests.hosts import HostCluster
 from tests.waiting import wait_until
 

@@ -11,7 +11,7 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from tests.hosts import HostCluster
 from tests.processes.test_orm_postgresql import cluster_of, node_databases
-from tests.state_machine.files.hosts import tree
+from tests.uploads.hosts import tree
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes

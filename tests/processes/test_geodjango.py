@@ -7,8 +7,8 @@ import sysconfig
 
 import pytest
 
+from raftlog.backends.sqlite3.contents import differences, read_contents
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.cluster.contents import differences, read_contents
 from tests import services
 from tests.hosts import HostCluster
 

@@ -12,7 +12,7 @@ import pytest
 from websockets.sync.client import connect
 
 from raftlog.node.live import LIVE_PATH
-from raftlog.transport.client import NodeClient
+from raftlog.raft.transport.client import NodeClient
 from tests.browser.test_live_over_redis import Redis
 from tests.hosts import TIMEOUT, HostCluster
 from tests.processes.test_orm_postgresql import cluster_of, node_databases

@@ -64,7 +64,7 @@ def test_raft_threads_shows_the_threads_of_a_node(cluster):
     assert ok
     found = {thread["name"]: thread for thread in threads}
     assert found["raftlog-a-apply"]["doing"] == "waiting for committed entries"
-    assert any("runtime/apply.py" in frame for frame in found["raftlog-a-apply"]["stack"])
+    assert any("raft/server/apply.py" in frame for frame in found["raftlog-a-apply"]["stack"])
     assert {"raftlog-a-peer-b", "raftlog-a-peer-c", "raftlog-a-log-sync", "MainThread"} <= found.keys()
 
 

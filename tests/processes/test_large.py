@@ -17,7 +17,7 @@ ROWS = 12_000  # above the threshold for a large statement
 IMPORT = """
 import itertools, sys
 from django.db import connection, transaction
-from raftlog.state_machine.transactions import fragments
+from raftlog.apply.transactions import fragments
 
 fragments.FRAGMENT_BYTES = 100_000
 connection.ensure_connection()

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.log_fields import PREFIX
-from raftlog.transport.close_codes import BROWSER_ORIGIN
-from raftlog.transport.handshake import PEER_PATH
+from raftlog.raft.transport.close_codes import BROWSER_ORIGIN
+from raftlog.raft.transport.handshake import PEER_PATH
+from raftlog.utils.log_fields import PREFIX
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.long("scenarios")

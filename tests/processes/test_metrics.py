@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from raftlog.transport.handshake import PEER_PATH
+from raftlog.raft.transport.handshake import PEER_PATH
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes

@@ -11,8 +11,8 @@ import subprocess
 
 import pytest
 
-from raftlog.coordinator.lock_table import LEASE
-from raftlog.runtime import clock
+from raftlog.raft.coordinator.lock_table import LEASE
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.processes.test_orm import contents
 from tests.processes.test_write_lock import finish, start_load

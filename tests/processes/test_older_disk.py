@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.status import collect, health
-from raftlog.runtime import clock
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.status.status import collect, health
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.torture.writer import Writer
 

@@ -6,7 +6,7 @@ This is the one cluster of processes in the first tier.
 import sqlite3
 
 from raftlog.backends.sqlite3.apply.applier import scan
-from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from tests.hosts import HostCluster
 
 WRITES = """
@@ -14,7 +14,7 @@ from django.contrib.auth.models import Group, User
 from django.db import transaction
 from django.db.models import F
 from demo_site.bank.models import Account
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 for name in ("x", "y"):
     Account.objects.get_or_create(name=name, defaults={{"balance": 1000, "paid_in": 1000}})
 done = 0

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.raft.transport.certificates import Certificates
 from raftlog.testing.processes import free_ports
-from raftlog.transport.certificates import Certificates
 from tests import fork_server
 from tests.hosts import TIMEOUT
 from tests.processes.postgresql_hosts import PostgresqlCluster

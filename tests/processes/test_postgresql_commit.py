@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from raftlog.runtime.apply_pace import WITHOUT_CALLERS
+from raftlog.raft.server.apply_pace import WITHOUT_CALLERS
 from raftlog.testing.processes import ending_with_caller
 from tests.hosts import TIMEOUT
 from tests.processes.commit_steps import AFTER_COMMIT_PREPARED, AFTER_PROPOSAL, STEPS, Stop

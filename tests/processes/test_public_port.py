@@ -12,7 +12,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from raftlog.exceptions import RaftlogError
-from raftlog.transport.client import NodeClient
+from raftlog.raft.transport.client import NodeClient
 from tests.hosts import TIMEOUT, HostCluster
 from tests.waiting import wait_until
 

@@ -15,7 +15,7 @@ APPLICATION = """
 from django.contrib.auth.models import Group
 from django.contrib.contenttypes.models import ContentType
 from django.db import close_old_connections
-from raftlog.transport.message_socket import MessageSocket
+from raftlog.raft.transport.message_socket import MessageSocket
 
 sent, start_sending = [], MessageSocket.start_sending
 

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from raftlog.storage.markers import REQUESTS
+from raftlog.raft.log.markers import REQUESTS
 from tests.backends.postgresql import connect
 from tests.hosts import HostCluster
 from tests.processes.test_metrics import get

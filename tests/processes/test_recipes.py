@@ -7,8 +7,8 @@ import pytest
 
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
+from raftlog.raft.transport.client import NodeClient
 from raftlog.testing.processes import free_ports, leader_of
-from raftlog.transport.client import NodeClient
 from tests.hosts import HostCluster
 from tests.processes.recipes import change_settings, follow
 from tests.torture.writer import Writer

@@ -5,8 +5,8 @@ from contextlib import closing
 
 import pytest
 
+from raftlog.backends.sqlite3.contents import differences, read_contents
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.cluster.contents import differences, read_contents
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.long("scenarios")

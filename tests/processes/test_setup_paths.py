@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.cluster.conditions import STOP
+from raftlog.operations.status.conditions import STOP
 from raftlog.testing.processes import free_ports
 from tests.processes.projects import ProjectHost
 from tests.waiting import wait_until

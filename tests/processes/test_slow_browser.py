@@ -8,7 +8,7 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from raftlog.channels import TOO_SLOW
+from raftlog.feed.consumer import TOO_SLOW
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.long("scenarios")

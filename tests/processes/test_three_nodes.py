@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.consensus.entries import OPEN_SESSION, client_payload
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, UNKNOWN
+from raftlog.raft.consensus.entries import OPEN_SESSION, client_payload
+from raftlog.raft.server.ports import APPLIED, UNKNOWN
 from raftlog.testing.processes import leader_of
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes

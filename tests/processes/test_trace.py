@@ -38,7 +38,7 @@ def test_one_create_makes_no_more_calls_than_it_did(tmp_path):
         assert [node.stop(60) for node in cluster] == [0, 0, 0]
     calls = [call for path in tmp_path.glob("*.trace") for call in json.loads(path.read_text())]
     writes = [[call[1:] for call in calls if begin <= call[0] < end] for begin, end in itertools.pairwise(begins)]
-    whole = [write for write in writes if write.count(["state_machine/metadata/applied.py", "write_applied"]) == 3]
+    whole = [write for write in writes if write.count(["apply/metadata/applied.py", "write_applied"]) == 3]
     files = Counter(file for file, _ in min(whole, key=len))
     print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
     assert files.total() <= MAX_CALLS

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.processes

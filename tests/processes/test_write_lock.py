@@ -11,7 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftlog.coordinator.lock_table import LEASE
+from raftlog.raft.coordinator.lock_table import LEASE
 from tests.hosts import HostCluster
 from tests.processes.shelf.holder import Application
 from tests.processes.test_orm import contents

@@ -18,8 +18,8 @@ from contextlib import closing
 from pathlib import Path
 
 from raftlog.backends.sqlite3.apply.applier import scan
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.virtual_contents import answers
-from raftlog.state_machine.sqlite.schema import Schema
 from raftlog.testing.processes import ending_with_caller, free_ports
 from tests.startup import STARTUP
 from tests.waiting import wait_until

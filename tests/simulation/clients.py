@@ -1,7 +1,7 @@
 """Clients of a simulated cluster propose and read through any node, and record the answers.
 
 A client repeats a proposal on another node, with the same session and sequence number. In runs with leases, most
-reads do what a query does (backends/freshness.py). If the clocks are wrong, those are left out of the history.
+reads do what a query does (client/freshness.py). If the clocks are wrong, those are left out of the history.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.consensus.entries import COMMAND, OPEN_SESSION, TRANSACTION, client_payload
-from raftlog.runtime.ports import APPLIED, REFUSED, Outcome
-from raftlog.runtime.table_marks import mark_of
+from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, TRANSACTION, client_payload
+from raftlog.raft.server.ports import APPLIED, REFUSED, Outcome
+from raftlog.raft.server.table_marks import mark_of
 from tests.checkers.history import Operation
 from tests.simulation.kv_machine import command_body, decode_answer
 from tests.simulation.safety import Violation

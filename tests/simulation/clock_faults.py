@@ -9,12 +9,12 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from raftlog.consensus.quorum import majority_value
+from raftlog.raft.consensus.quorum import majority_value
 from tests.simulation.faults import _some_node, operation
 from tests.simulation.safety import Violation
 
 if TYPE_CHECKING:
-    from raftlog.consensus.raft import Raft
+    from raftlog.raft.consensus.raft import Raft
     from tests.simulation.simulated_node import SimulatedNode
     from tests.simulation.simulation import Simulation
 

@@ -1,6 +1,6 @@
 """A machine that was copied, and runs twice: two processes with the name, the log and the promises of one node.
 
-Peers listen only to the process that answers at the member's address (cluster/peer_addresses.py). The mutation
+Peers listen only to the process that answers at the member's address (membership/peer_addresses.py). The mutation
 `copy-heard` has them listen to the copy, too, until the member has connected again. Committed entries are lost then.
 """
 

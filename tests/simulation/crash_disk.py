@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import product
 from typing import Final
 
-from raftlog.storage.filesystem import SECTOR_BYTES, Buffer, File, PathLock
+from raftlog.raft.log.filesystem import SECTOR_BYTES, Buffer, File, PathLock
 from tests.simulation.disk import Change, Inode, apply_change
 
 # Up to so many pending changes all their subsets are tried: 2 ** 7 = 128 states.

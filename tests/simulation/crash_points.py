@@ -29,15 +29,15 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TextIO
 
-from raftlog.consensus.configuration import Configuration, encode_configuration
-from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.consensus.log_base import NO_BASE, LogBase
-from raftlog.consensus.state import HardState
 from raftlog.exceptions import DiskFull, LogDamaged, StorageError
-from raftlog.runtime import clock
-from raftlog.storage import Storage, open_storage
-from raftlog.storage.data_directory import HARD_STATE
-from raftlog.storage.filesystem import SECTOR_BYTES
+from raftlog.raft.consensus.configuration import Configuration, encode_configuration
+from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.consensus.log_base import NO_BASE, LogBase
+from raftlog.raft.consensus.state import HardState
+from raftlog.raft.log import Storage, open_storage
+from raftlog.raft.log.data_directory import HARD_STATE
+from raftlog.raft.log.filesystem import SECTOR_BYTES
+from raftlog.utils import clock
 from tests.simulation.crash_disk import CrashDisk
 
 SEGMENT_BYTES: Final = 8192

@@ -1,6 +1,6 @@
 """A disk in memory that forgets like a real one: `storage.filesystem.FileSystem` for the simulation.
 
-A crash keeps the promises of `storage/filesystem.py`, and no others:
+A crash keeps the promises of `raft/log/filesystem.py`, and no others:
 
 1. Synced bytes of a file are there. Each sector of 512 bytes that was written later may be there or not. A sector
    itself is
@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.exceptions import DirectoryInUse
-from raftlog.storage.filesystem import SECTOR_BYTES
+from raftlog.raft.log.filesystem import SECTOR_BYTES
 
 UNLIMITED: Final = 1 << 62
 

@@ -10,7 +10,7 @@ states is finite.
 
 These rules are checked in every state:
 
-- the invariants of tests/consensus/invariants.py, for the server that made the step
+- the invariants of tests/raft/consensus/invariants.py, for the server that made the step
 - Election Safety, Log Matching, Leader Completeness and State Machine Safety
 - committed entries are durable on a majority
 
@@ -32,12 +32,12 @@ from typing import Any, Final, TextIO
 
 import msgspec
 
-from raftlog.consensus.messages import AppendEntriesResponse, InstallSnapshotResponse, RequestVoteResponse
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.state import Role
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from tests.consensus.invariants import InvariantViolated, last_agreement
+from raftlog.raft.consensus.messages import AppendEntriesResponse, InstallSnapshotResponse, RequestVoteResponse
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.consensus.state import Role
+from raftlog.utils import clock
+from tests.raft.consensus.invariants import InvariantViolated, last_agreement
 from tests.simulation.model_server import NODES, ModelMessage, Step, digest, diverged_server, first_server, take_step
 from tests.simulation.mutations import MUTATIONS, mutated
 

@@ -8,17 +8,17 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.consensus import append_entries, commit, heartbeats, quorum, raft, reads, request_vote
-from raftlog.consensus.configuration import Configuration
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
-from raftlog.consensus.server_state import LeaderRead, ServerState
-from raftlog.consensus.state import Role
-from raftlog.coordinator.reads import Reads
-from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.storage import record, recovery, scan, segment, segmented_log
-from raftlog.storage.data_directory import TEMPORARY, segment_name
-from raftlog.storage.filesystem import FileSystem
+from raftlog.raft.consensus import append_entries, commit, heartbeats, quorum, raft, reads, request_vote
+from raftlog.raft.consensus.configuration import Configuration
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
+from raftlog.raft.consensus.server_state import LeaderRead, ServerState
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.coordinator.reads import Reads
+from raftlog.raft.log import record, recovery, scan, segment, segmented_log
+from raftlog.raft.log.data_directory import TEMPORARY, segment_name
+from raftlog.raft.log.filesystem import FileSystem
+from raftlog.raft.server.consensus_state import ConsensusState
 from tests.simulation.disk import SimulatedFile
 from tests.simulation.kv_machine import KeyValueMachine
 from tests.simulation.mutation import Patch, mutation

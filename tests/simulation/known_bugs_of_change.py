@@ -9,16 +9,16 @@ from typing import Any
 
 import msgspec
 
-from raftlog.consensus import commit, membership, quorum, removal, request_vote, timing
-from raftlog.consensus.configuration import Configuration
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.log_base import LogBase
-from raftlog.consensus.messages import RequestVote
-from raftlog.consensus.progress import Progress
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.server_state import Leadership, ServerState
-from raftlog.consensus.state import HardState
-from raftlog.storage.hard_state import DurableHardState
+from raftlog.raft.consensus import commit, membership, quorum, removal, request_vote, timing
+from raftlog.raft.consensus.configuration import Configuration
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.messages import RequestVote
+from raftlog.raft.consensus.progress import Progress
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.consensus.server_state import Leadership, ServerState
+from raftlog.raft.consensus.state import HardState
+from raftlog.raft.log.hard_state import DurableHardState
 from tests.simulation import clones
 from tests.simulation.mutation import Patch, mutation, patched
 from tests.simulation.pulling import Snapshots

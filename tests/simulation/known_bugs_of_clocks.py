@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftlog.consensus import clocks
-from raftlog.consensus.server_state import ServerState
+from raftlog.raft.consensus import clocks
+from raftlog.raft.consensus.server_state import ServerState
 from tests.simulation.mutation import Patch, mutation
 
 

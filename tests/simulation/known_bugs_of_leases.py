@@ -7,16 +7,16 @@ from typing import Any
 
 import msgspec
 
-from raftlog.consensus import leases, read_leases, request_vote, timeout_now, timing
-from raftlog.consensus.messages import LeaseGrant
-from raftlog.consensus.progress import Progress
-from raftlog.consensus.server_state import ServerState
-from raftlog.runtime import lease_publisher
-from raftlog.runtime.lease_publisher import LeasePublisher
+from raftlog.raft.consensus import leases, read_leases, request_vote, timeout_now, timing
+from raftlog.raft.consensus.messages import LeaseGrant
+from raftlog.raft.consensus.progress import Progress
+from raftlog.raft.consensus.server_state import ServerState
+from raftlog.raft.server import lease_publisher
+from raftlog.raft.server.lease_publisher import LeasePublisher
 from tests.simulation.mutation import Patch, mutation, patched
 from tests.simulation.workload import configure_django
 
-# The leader's lease (consensus/leases.py)
+# The leader's lease (raft/consensus/leases.py)
 
 
 @mutation(
@@ -49,7 +49,7 @@ def _candidate_forgets_its_promise() -> list[Patch]:
     return [(request_vote, "holds_votes", lambda state, now: False)]
 
 
-# The safety conditions of consensus/read_leases.py, by their numbers
+# The safety conditions of raft/consensus/read_leases.py, by their numbers
 
 
 @mutation("commit-passes-holders", "condition 1: an entry commits as soon as a majority has it", fault="isolate-reader")
@@ -190,7 +190,7 @@ def _marks_cleared_at_commit() -> list[Patch]:
 @mutation("marks-miss-a-table", "a transaction's first table is not marked", workload="sql", fault="clock-drift")
 def _marks_miss_a_table() -> list[Patch]:
     configure_django()
-    from raftlog.state_machine.transactions import changed_tables
+    from raftlog.apply.transactions import changed_tables
 
     class Decoder:
         def decode(self, body: memoryview) -> Any:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.consensus.entries import (
+from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,
     HEADER_BYTES,
     KEY,
@@ -24,8 +24,8 @@ from raftlog.consensus.entries import (
     EntryBatch,
     client_header,
 )
-from raftlog.runtime.ports import APPLIED, REFUSED, Outcome
-from raftlog.runtime.table_marks import ANY_ROWS, mark_of
+from raftlog.raft.server.ports import APPLIED, REFUSED, Outcome
+from raftlog.raft.server.table_marks import ANY_ROWS, mark_of
 from tests.checkers.models import map_step
 
 CHECKPOINT_EVERY: Final = 16  # transactions

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.consensus.entries import TRANSACTION
-from raftlog.consensus.quorum import majority_value
-from raftlog.coordinator.visibility import CHANGE_ROWS
-from raftlog.runtime.table_marks import EVERYTHING
+from raftlog.raft.consensus.entries import TRANSACTION
+from raftlog.raft.consensus.quorum import majority_value
+from raftlog.raft.coordinator.visibility import CHANGE_ROWS
+from raftlog.raft.server.table_marks import EVERYTHING
 from tests.simulation.safety import Violation
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from raftlog.consensus.messages import TimeoutNow
-from raftlog.consensus.read_leases import holds_lease
+from raftlog.raft.consensus.messages import TimeoutNow
+from raftlog.raft.consensus.read_leases import holds_lease
 from tests.simulation.disk import UNLIMITED
 from tests.simulation.faults import _some_node, _successor, operation
 from tests.simulation.profile import RIGHT_CLOCK_SKEW

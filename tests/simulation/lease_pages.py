@@ -1,4 +1,4 @@
-"""The lease pages that the applications of a simulated host can read (runtime/lease_page.py)."""
+"""The lease pages that the applications of a simulated host can read (raft/server/lease_page.py)."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import random
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from raftlog.consensus.messages import AppendEntries
-from raftlog.runtime.lease_page import Lease, LeasePage
+from raftlog.raft.consensus.messages import AppendEntries
+from raftlog.raft.server.lease_page import Lease, LeasePage
 
 if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode

@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from raftlog.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.configuration import Configuration, Server
 from tests.simulation.faults import operation
 
 if TYPE_CHECKING:

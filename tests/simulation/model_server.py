@@ -18,11 +18,11 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.log_base import NO_BASE, LogBase
-from raftlog.consensus.messages import (
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.log_base import NO_BASE, LogBase
+from raftlog.raft.consensus.messages import (
     AppendEntries,
     AppendEntriesResponse,
     InstallSnapshot,
@@ -32,11 +32,11 @@ from raftlog.consensus.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from raftlog.consensus.progress import Inflight
-from raftlog.consensus.raft import Raft
-from raftlog.consensus.settings import RaftSettings
-from raftlog.consensus.state import HardState, Role
-from tests.consensus.invariants import check_state, check_step, observe
+from raftlog.raft.consensus.progress import Inflight
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.consensus.settings import RaftSettings
+from raftlog.raft.consensus.state import HardState, Role
+from tests.raft.consensus.invariants import check_state, check_step, observe
 
 NODES: Final = ("a", "b", "c")
 LATER: Final = 1000.0  # after every deadline

@@ -1,4 +1,4 @@
-"""Simulated disks that are as they were before, and say nothing of it (consensus/recovery.py).
+"""Simulated disks that are as they were before, and say nothing of it (raft/consensus/recovery.py).
 
 A machine is set back to an earlier snapshot of itself, or its disk loses data that it had called synced. Log, hard
 state and database then come from an earlier moment. The node learns that from its leader only, or catches up in a newer
@@ -11,7 +11,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any
 
-from raftlog.consensus.messages import RequestVote, TimeoutNow
+from raftlog.raft.consensus.messages import RequestVote, TimeoutNow
 from tests.simulation.faults import _some_node, may_lose_disk, operation
 
 if TYPE_CHECKING:

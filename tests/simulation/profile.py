@@ -6,8 +6,8 @@ import random
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from raftlog.consensus.leases import CLOCK_DRIFT
-from raftlog.consensus.settings import RaftSettings
+from raftlog.raft.consensus.leases import CLOCK_DRIFT
+from raftlog.raft.consensus.settings import RaftSettings
 from tests.simulation.network import NetworkProfile
 
 INFINITY: Final = float("inf")

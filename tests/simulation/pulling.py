@@ -19,11 +19,11 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.consensus.log_base import LogBase, Transfer
-from raftlog.consensus.messages import Message
-from raftlog.consensus.state import Role
 from raftlog.exceptions import DiskFull, StorageFailed
-from raftlog.runtime.deferred import run
+from raftlog.raft.consensus.log_base import LogBase, Transfer
+from raftlog.raft.consensus.messages import Message
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.server.deferred import run
 
 if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode

@@ -1,5 +1,5 @@
 """Damage of a simulated node's disk, and `raft repair`: what was lost is fetched again, and meanwhile the node
-neither votes nor counts (consensus/recovery.py)."""
+neither votes nor counts (raft/consensus/recovery.py)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import random
 from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions import LogDamaged
-from raftlog.storage.repair import execute_plan, plan_repair
+from raftlog.raft.log.repair import execute_plan, plan_repair
 from tests.simulation.disk import Crashed
 from tests.simulation.faults import may_lose_disk, operation
 from tests.simulation.old_disks import is_unaware

@@ -34,14 +34,14 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
-from raftlog.consensus.configuration import Configuration, decode_configuration
-from raftlog.consensus.entries import CONFIGURATION
-from raftlog.consensus.log_base import LogBase
-from raftlog.consensus.messages import AppendEntriesResponse, InstallSnapshotResponse
-from raftlog.consensus.state import Role
+from raftlog.raft.consensus.configuration import Configuration, decode_configuration
+from raftlog.raft.consensus.entries import CONFIGURATION
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.messages import AppendEntriesResponse, InstallSnapshotResponse
+from raftlog.raft.consensus.state import Role
 
 if TYPE_CHECKING:
-    from raftlog.consensus.raft import Raft
+    from raftlog.raft.consensus.raft import Raft
 
 
 class Violation(AssertionError):

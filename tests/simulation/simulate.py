@@ -20,7 +20,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, nullcontext, suppress
 from typing import Any, TextIO
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.simulation.faults import names_of
 from tests.simulation.mutations import MUTATIONS, mutated
 from tests.simulation.shrink import shrink

@@ -6,14 +6,14 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from raftlog.consensus.configuration import Configuration
-from raftlog.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
-from raftlog.coordinator.messages import CoordinatorRequest
-from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
-from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.deferred import run
-from raftlog.runtime.ports import Done, ForwardProposals, PeerMessage
+from raftlog.raft.consensus.configuration import Configuration
+from raftlog.raft.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
+from raftlog.raft.coordinator.messages import CoordinatorRequest
+from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.deferred import run
+from raftlog.raft.server.ports import Done, ForwardProposals, PeerMessage
 from tests.simulation.safety import Violation
 from tests.simulation.simulated_state import SimulatedSender, SimulatedState
 

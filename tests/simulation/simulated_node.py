@@ -22,20 +22,16 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftlog.consensus.events import Event, RemovedFromCluster
-from raftlog.consensus.log import FetchEntries, UnstableEntries
-from raftlog.consensus.messages import (
-    AppendEntries,
-    AppendEntriesResponse,
-    InstallSnapshotResponse,
-)
-from raftlog.consensus.raft import Raft
 from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
-from raftlog.runtime.deferred import DeferredCalls, run
-from raftlog.runtime.ports import PeerMessage
-from raftlog.runtime.timers import count_arrivals
-from raftlog.storage import Storage, open_storage
-from raftlog.storage.raft_log import load_raft_log
+from raftlog.raft.consensus.events import Event, RemovedFromCluster
+from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
+from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.log import Storage, open_storage
+from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.server.deferred import DeferredCalls, run
+from raftlog.raft.server.ports import PeerMessage
+from raftlog.raft.server.timers import count_arrivals
 from tests.simulation import repairing
 from tests.simulation.clock_faults import WallClock, check_log_time
 from tests.simulation.disk import Crashed, Killed, SimulatedDisk

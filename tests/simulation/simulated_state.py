@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftlog.consensus.messages import RaftMessage
-from raftlog.consensus.raft import Raft
-from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.deferred import DeferredCalls
-from raftlog.runtime.monitor import Monitor, MonitorCondition
+from raftlog.raft.consensus.messages import RaftMessage
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.deferred import DeferredCalls
+from raftlog.raft.server.monitor import Monitor, MonitorCondition
 
 
 class WouldWait(AssertionError):

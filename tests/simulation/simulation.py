@@ -23,8 +23,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.state import Role
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.state import Role
 from tests.simulation import clones, lease_faults, members, repairing  # noqa: F401  they fill the registry
 from tests.simulation.disk import UNLIMITED
 from tests.simulation.faults import OPERATIONS, PlannedFault, names_of, plan_faults

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from raftlog.consensus.log import RaftLog
-from raftlog.consensus.messages import InstallSnapshot
+from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.messages import InstallSnapshot
 from tests.simulation.explore import Bounds, Explorer, main
 from tests.simulation.model_server import copy, digest, first_server, take_step
 from tests.simulation.mutations import mutated

@@ -2,10 +2,10 @@
 
 import random
 
-from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.consensus.messages import AppendEntries, ReadIndexResponse
-from raftlog.runtime.timers import count_arrivals
-from raftlog.storage import open_storage
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.consensus.messages import AppendEntries, ReadIndexResponse
+from raftlog.raft.log import open_storage
+from raftlog.raft.server.timers import count_arrivals
 from tests.simulation.disk import SimulatedDisk
 from tests.simulation.simulation import Options, Simulation
 

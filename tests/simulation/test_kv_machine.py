@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, OPEN_SESSION, EntryBatch, Run, client_payload
-from raftlog.runtime.ports import APPLIED, REFUSED
+from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, OPEN_SESSION, EntryBatch, Run, client_payload
+from raftlog.raft.server.ports import APPLIED, REFUSED
 from tests.simulation.kv_machine import CHECKPOINT_EVERY, KeyValueMachine, command_body, decode_answer
 
 SESSION = b"s" * 16

@@ -6,8 +6,8 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from raftlog.consensus.entries import EntryBatch
-from raftlog.runtime.ports import Outcome
+from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.server.ports import Outcome
 from tests.checkers.history import History
 from tests.checkers.linearizability import check
 from tests.checkers.models import KeyValueMap

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import msgspec
 
 from raftlog.exceptions import DatabaseReplaced, NodeUnavailable, RaftlogError
-from raftlog.runtime import snapshots
-from raftlog.runtime.component import requests_of
+from raftlog.raft.server import snapshots
+from raftlog.raft.server.component import requests_of
+from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.file import SnapshotHeader, digest_content, read_header, seal
 from raftlog.snapshots.heal import Healing
@@ -15,9 +16,8 @@ from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
-from raftlog.transport.client_messages import RequestFailed
-from tests.runtime import cluster as runtime
-from tests.runtime.cluster import RecordingMachine
+from tests.raft.server import cluster as runtime
+from tests.raft.server.cluster import RecordingMachine
 
 NOTHING_KEPT = SimpleNamespace(
     compact_log_bytes=0, compact_log_entries=0, compact_log_age=1e12, keep_log_bytes=0, keep_log_entries=0
@@ -39,7 +39,6 @@ def write_snapshot(path, payloads, base):
             server="",
             created_at=0,
             rows={"rows": len(payloads)},
-            attachments=[],
             database_bytes=len(content),
             content_bytes=len(content),
             digest=digest,

@@ -7,16 +7,16 @@ from unittest.mock import MagicMock, Mock, patch
 import pytest
 
 from raftlog.conf import load_settings
-from raftlog.consensus.entries import EntryBatch, Run
-from raftlog.consensus.log_base import LogBase
-from raftlog.consensus.settings import RaftSettings
 from raftlog.exceptions import ApplyStopped, DiskFull, SnapshotError
-from raftlog.node.snapshots import log_files
-from raftlog.runtime import clock
-from raftlog.runtime.component import requests_of
+from raftlog.raft.consensus.entries import EntryBatch, Run
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.settings import RaftSettings
+from raftlog.raft.log import open_storage
+from raftlog.raft.server.component import requests_of
 from raftlog.snapshots.compact import Compactor, LogFile, keep_from, why_compact
+from raftlog.snapshots.component import log_files
 from raftlog.snapshots.heal import refuse_lost
-from raftlog.storage import open_storage
+from raftlog.utils import clock
 from tests.snapshots.cluster import SnapshotCluster
 
 FILES = [LogFile(first_index, bytes=100, age=61 - first_index) for first_index in (1, 11, 31, 41)]

@@ -9,11 +9,11 @@ import sys
 
 import pytest
 
-from raftlog.consensus.log_base import LogBase
+from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
-from raftlog.state_machine.apply import DatabaseStateMachine
-from tests.state_machine.conftest import default_database
-from tests.state_machine.log import batch, configuration
+from tests.apply.conftest import default_database
+from tests.apply.log import batch, configuration
+from tests.apply.machines import new_machine
 
 COME_AND_GO = """
 import sqlite3, sys
@@ -27,7 +27,7 @@ connection.close()
 def test_another_process_that_comes_and_goes_leaves_the_wal(tmp_path, django_db_blocker, do):
     path = tmp_path / "db.sqlite3"
     with django_db_blocker.unblock(), default_database({"ENGINE": "raftlog.backends.sqlite3", "NAME": str(path)}):
-        machine = DatabaseStateMachine("default")
+        machine = new_machine("default")
         machine.apply(batch([configuration()], 1))
         wal = tmp_path / "db.sqlite3-wal"
         identity = wal.stat().st_ino
@@ -43,4 +43,4 @@ def test_another_process_that_comes_and_goes_leaves_the_wal(tmp_path, django_db_
         assert wal.stat().st_ino == identity
         machine.apply(batch([configuration()], 2))
         machine.close()
-        assert DatabaseStateMachine("default").last_applied == 2
+        assert new_machine("default").last_applied == 2

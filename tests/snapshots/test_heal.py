@@ -6,14 +6,14 @@ import pytest
 from django.db import connections
 
 from raftlog import conf
-from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.log_base import LogBase
-from raftlog.consensus.state import HardState
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced
 from raftlog.node.node import Node
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.state import HardState
+from raftlog.raft.log import open_storage
 from raftlog.snapshots.heal import Healing
-from raftlog.storage import open_storage
-from tests.state_machine.conftest import default_database
+from tests.apply.conftest import default_database
 
 
 @pytest.mark.parametrize(("members", "is_refused"), [("a", True), ("ab", False)])

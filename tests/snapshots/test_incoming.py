@@ -1,7 +1,7 @@
 """A snapshot is pulled at a limited rate, and received bytes survive a restart."""
 
-from raftlog.runtime.backoff import RateLimit
 from raftlog.snapshots.incoming import NOTHING, About, Incoming
+from raftlog.utils.backoff import RateLimit
 
 
 def test_the_rate_limit_delays_bytes_and_saves_up_no_idle_time():

@@ -1,25 +1,23 @@
 """A snapshot is made while the database is in use, checked chunk by chunk, and installed into the open file."""
 
 import sqlite3
-import uuid
 from pathlib import Path
 
 import pytest
 from django.db import connection
 
+from raftlog.backends.sqlite3 import snapshot
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
+from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
-from raftlog.snapshots import sqlite
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
-from raftlog.snapshots.hooks import load_hooks
-from raftlog.state_machine.apply import DatabaseStateMachine
-from tests.state_machine.conftest import migrated_sqlite
-from tests.state_machine.log import CLUSTER, START, apply_all, opened
-from tests.state_machine.warehouse.commands import add_item
-from tests.state_machine.warehouse.models import Item
+from tests.apply.conftest import migrated_sqlite
+from tests.apply.log import CLUSTER, START, apply_all, opened
+from tests.apply.machines import new_machine
+from tests.apply.warehouse.commands import add_item
+from tests.apply.warehouse.models import Item
 
 
 def describe(index, term):
@@ -35,7 +33,7 @@ def machine(tmp_path, django_db_blocker):
     """The machine of one node, with two items at index 5."""
     use_log("default", InlineLog())
     with django_db_blocker.unblock(), migrated_sqlite(tmp_path):
-        machine = DatabaseStateMachine("default")
+        machine = new_machine("default")
         writer = opened()
         writer.add(add_item, name="screw", stock=100)
         writer.add(add_item, name="nut", stock=50)
@@ -97,7 +95,7 @@ def test_a_snapshot_makes_the_database_where_there_is_none(machine, tmp_path):
         database_file().with_name(database_file().name + suffix).unlink(missing_ok=True)
     snapshots.install_snapshot("default", tmp_path / "snapshot")
     assert names() == ["nut", "screw"]
-    assert DatabaseStateMachine("default").last_applied == 5
+    assert new_machine("default").last_applied == 5
 
 
 def test_an_installed_snapshot_does_not_count_as_an_edit_by_hand(machine, tmp_path):
@@ -166,7 +164,7 @@ def test_a_snapshot_of_a_newer_raftlog_is_refused(machine, tmp_path, monkeypatch
 
 def test_make_durable_returns_the_last_index_on_the_disk(machine, monkeypatch):
     synced = []
-    monkeypatch.setattr(sqlite, "make_durable_file", synced.append)
+    monkeypatch.setattr(snapshot, "make_durable_file", synced.append)
     assert snapshots.make_durable(machine.alias) == 5
     wal = database_file().with_name(database_file().name + "-wal")
     assert synced == [wal]  # SQLite syncs the database (test_durable.py: why nobody else may)
@@ -178,80 +176,3 @@ def test_a_node_frees_the_space_of_a_large_wal(machine, monkeypatch):
     assert wal.stat().st_size > 0
     machine.notice_other_writers()
     assert wal.stat().st_size == 0
-
-
-class Notes:
-    """A hook that adds a list of lines to the snapshot."""
-
-    state: list[str] = []
-
-    def pack(self, stream):
-        for line in self.state:
-            stream.write(f"{line}\n".encode())
-
-    def unpack(self, stream):
-        type(self).state = stream.read().decode().splitlines()
-
-
-NOTES = {"SNAPSHOT_HOOKS": {"notes": f"{__name__}.Notes"}}
-
-
-def test_state_outside_the_database_is_included_in_a_snapshot(machine, tmp_path, settings):
-    settings.RAFTLOG = NOTES
-    Notes.state = ["one", "two"]
-    header = snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
-    assert [(a.name, a.offset, a.size) for a in header.attachments] == [("notes", header.database_bytes, 8)]
-    Notes.state = ["newer"]
-    snapshots.install_into(machine, tmp_path / "snapshot")
-    assert Notes.state == ["one", "two"]
-    assert names() == ["nut", "screw"]
-
-
-def test_a_snapshot_with_data_of_an_unknown_hook_is_refused(machine, tmp_path, settings):
-    settings.RAFTLOG = NOTES
-    snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
-    settings.RAFTLOG = {}
-    add(machine, "washer")
-    with pytest.raises(SnapshotError, match="contains data for the hook 'notes'; add it to this node's RAFTLOG"):
-        snapshots.install_into(machine, tmp_path / "snapshot")
-    assert names() == ["nut", "screw", "washer"]
-
-
-def test_a_hook_that_cannot_pack_is_named_and_leaves_no_snapshot(machine, tmp_path, settings, monkeypatch):
-    settings.RAFTLOG = NOTES
-    monkeypatch.setattr(Notes, "pack", lambda self, stream: stream.write(1 / 0))
-    with pytest.raises(SnapshotError, match=r"\['notes'\]: pack\(\) failed: ZeroDivisionError"):
-        snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
-    assert list(tmp_path.glob("snapshot*")) == []
-
-
-def test_a_hook_that_cannot_unpack_is_named_and_the_database_stays(machine, tmp_path, settings, monkeypatch):
-    """Any other exception than SnapshotError would end the state-machine thread, and so the node."""
-    settings.RAFTLOG = NOTES
-    snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
-    add(machine, "washer")
-    monkeypatch.setattr(Notes, "unpack", lambda self, stream: {}["missing"])
-    with pytest.raises(SnapshotError, match=r"\['notes'\]: unpack\(\) failed: KeyError"):
-        snapshots.install_into(machine, tmp_path / "snapshot")
-    assert names() == ["nut", "screw", "washer"]
-
-
-@pytest.mark.parametrize(
-    ("path", "words"),
-    [("no.such.module", "cannot be imported"), ("os.path.join", "must define both"), ("os.getcwd", "must define both")],
-)
-def test_errors_name_a_wrong_hook(settings, path, words):
-    settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": path}}
-    with pytest.raises(SnapshotError, match=rf"\['x'\].*{words}"):
-        load_hooks()
-
-
-@pytest.mark.parametrize("error", ["KeyError", "OSError"])
-@pytest.mark.parametrize("code", ["raise {}", "class Hook:\n    def __init__(self): raise {}"], ids=["import", "init"])
-def test_an_error_while_a_hook_is_loaded_becomes_a_snapshot_error(settings, tmp_path, monkeypatch, code, error):
-    module = f"hook_{uuid.uuid4().hex}"
-    (tmp_path / f"{module}.py").write_text(code.format(error))
-    monkeypatch.syspath_prepend(tmp_path)
-    settings.RAFTLOG = {"SNAPSHOT_HOOKS": {"x": f"{module}.Hook"}}
-    with pytest.raises(SnapshotError, match=rf"\['x'\].*failed: {error}"):
-        load_hooks()

@@ -4,14 +4,14 @@ import threading
 
 import pytest
 
-from raftlog.consensus.log_base import LogBase
 from raftlog.exceptions import SnapshotError
-from raftlog.runtime import clock
-from raftlog.runtime.component import requests_of
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.server.component import requests_of
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.serve import NoSuchSnapshot, SnapshotServer
 from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
+from raftlog.utils import clock
 from tests.snapshots.cluster import write_snapshot
 from tests.waiting import wait_until
 

@@ -4,7 +4,7 @@ import pytest
 from django.template import Context
 
 from raftlog.admin.links import templates
-from raftlog.cluster.report import MemberReport
+from raftlog.operations.status.report import MemberReport
 
 
 def render(text, **values):

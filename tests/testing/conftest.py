@@ -1,3 +1,3 @@
 """Databases with the warehouse's tables."""
 
-from tests.state_machine.conftest import replicated_sqlite  # noqa: F401
+from tests.apply.conftest import replicated_sqlite  # noqa: F401

@@ -12,14 +12,14 @@ import pytest
 from django.db import connections
 
 import raftlog
+from raftlog.apply.failures import proposal_failure
 from raftlog.client.propose import current_session
 from raftlog.client.session import ClientSession
-from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, OPEN_SESSION, client_payload
-from raftlog.runtime.ports import NOT_PROPOSED
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.failures import proposal_failure
-from tests.state_machine.warehouse.commands import OutOfStock, add_item, take
-from tests.state_machine.warehouse.models import Item
+from raftlog.commands import codec
+from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, OPEN_SESSION, client_payload
+from raftlog.raft.server.ports import NOT_PROPOSED
+from tests.apply.warehouse.commands import OutOfStock, add_item, take
+from tests.apply.warehouse.models import Item
 
 REPLICATED = "raftlog.backends.sqlite3"
 

@@ -14,13 +14,13 @@ from raftlog import command
 from raftlog.client import propose
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.commands.registry import registry
+from raftlog.commands.registry import registry
 from raftlog.testing.django import RaftInlineMixin, RaftInlineTestCase
 from raftlog.testing.inline import Inline
+from tests.apply.conftest import default_database, make_tables, project_database  # noqa: F401
+from tests.apply.warehouse.commands import OutOfStock, add_item, order, swallow, take
+from tests.apply.warehouse.models import Item, Order
 from tests.backends import postgresql
-from tests.state_machine.conftest import default_database, make_tables, project_database  # noqa: F401
-from tests.state_machine.warehouse.commands import OutOfStock, add_item, order, swallow, take
-from tests.state_machine.warehouse.models import Item, Order
 
 pytestmark = pytest.mark.usefixtures("project_database")
 

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from raftlog.exceptions import FrameRefused, TransportError
-from raftlog.runtime.ports import PeerMessage
+from raftlog.raft.server.ports import PeerMessage
 from raftlog.testing.cluster.network import MemoryNetwork
-from tests.transport.conftest import Answers, read, vote
+from tests.raft.transport.conftest import Answers, read, vote
 from tests.waiting import wait_until
 
 

@@ -65,7 +65,7 @@ urlpatterns = [path("add", add)]
 import urllib.request
 from django.db import transaction
 from django.test import LiveServerTestCase, TestCase, TransactionTestCase
-from raftlog.cluster.ask import fetch_status
+from raftlog.operations.ask import fetch_status
 from raftlog.conf import load_settings
 from raftlog.contrib import leader, locks
 from raftlog.exceptions import NodeUnavailable

@@ -15,7 +15,7 @@ from rich.live import Live
 from rich.text import Text
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.options import READS, Options
 from tests.torture.run import WORKLOADS, torture, workload_of
 from tests.torture.schedule import BY_NAME

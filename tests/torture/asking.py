@@ -16,8 +16,6 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raftlog.consensus.entries import COMMAND, OPEN_SESSION, client_payload
-from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
 from raftlog.exceptions import (
     CommandFailed,
     NodeUnavailable,
@@ -26,9 +24,12 @@ from raftlog.exceptions import (
     Overloaded,
     SessionExpired,
 )
-from raftlog.runtime import clock, ports
-from raftlog.runtime.lease_page import Lease
-from raftlog.transport.client import NodeClient
+from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_payload
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
+from raftlog.raft.server import ports
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.transport.client import NodeClient
+from raftlog.utils import clock
 from tests.torture import records
 from tests.torture.records import End
 

@@ -17,10 +17,10 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.consensus.entries import COMMAND, SCHEMA, TRANSACTION, EntryBatch
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime import clock
-from raftlog.transport.client_messages import RequestFailed
+from raftlog.raft.consensus.entries import COMMAND, SCHEMA, TRANSACTION, EntryBatch
+from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.utils import clock
 from tests.torture import records
 from tests.torture.asking import (
     EXPECTED_FAILURES,

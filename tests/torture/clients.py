@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ending_with_caller
+from raftlog.utils import clock
 from tests.torture.orm_client import LINGER
 
 STOP_TIMEOUT = 60.0  # seconds, more than Work.give_up, because a call may last that long

@@ -20,9 +20,9 @@ from typing import Any, Final
 
 import msgspec
 
-import raftlog.storage
-from raftlog.storage.data_directory import HARD_STATE
-from raftlog.storage.filesystem import Buffer, File, FileSystem, RealFileSystem
+import raftlog.raft.log
+from raftlog.raft.log.data_directory import HARD_STATE
+from raftlog.raft.log.filesystem import Buffer, File, FileSystem, RealFileSystem
 
 ENVIRONMENT_VARIABLE: Final = "RAFTLOG_TEST_STORAGE_FAULTS"
 _NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
@@ -32,7 +32,7 @@ _STALL_POLL: Final = 0.01  # seconds
 def meet_faults() -> None:
     """Let this process open its log through a file system with faults, if the environment variable is set."""
     if control := os.environ.get(ENVIRONMENT_VARIABLE):
-        vars(raftlog.storage)["RealFileSystem"] = lambda: FaultyFileSystem(RealFileSystem(), control)
+        vars(raftlog.raft.log)["RealFileSystem"] = lambda: FaultyFileSystem(RealFileSystem(), control)
 
 
 class FaultControl:

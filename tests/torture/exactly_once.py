@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog import conf
-from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster
+from raftlog.utils import clock
 from tests.torture.clients import Launch
 from tests.torture.cutting import CuttingProxy
 from tests.torture.exactly_once_client import OnceWork, answered, read_journal

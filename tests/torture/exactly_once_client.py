@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 
 PAUSE: Final = 0.1  # seconds, after an attempt without an answer

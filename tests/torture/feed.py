@@ -28,8 +28,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster
+from raftlog.utils import clock
 from tests.torture.clients import Clients, Launch
 from tests.torture.feed_client import HITS, FeedWork
 from tests.torture.nemesis import Strike

@@ -24,7 +24,7 @@ from django.db.models import F
 
 import raftlog
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, note_acknowledged
 
 SAVE_EVERY = 4  # values between two saves, so that a killed reader gets some of them again

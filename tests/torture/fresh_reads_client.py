@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, run_threads
 
 
@@ -183,7 +183,7 @@ class Reader:
 
 def notice_leases() -> None:
     """Tell each reader whether its last statement ran without asking the node."""
-    from raftlog.backends import freshness
+    from raftlog.client import freshness
 
     def is_fresh(*arguments: Any) -> bool:
         answer = Reader.current.is_by_lease = original(*arguments)

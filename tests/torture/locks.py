@@ -14,8 +14,8 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import ProcessCluster
+from raftlog.utils import clock
 from tests.torture.clients import Launch
 from tests.torture.locks_client import TTL, LockWork
 from tests.torture.nemesis import Strike

@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 
 WAITS = (1.0, 5.0, 20.0)  # seconds

@@ -9,8 +9,8 @@ import shutil
 from pathlib import Path
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster, free_ports
+from raftlog.utils import clock
 from tests.torture.wrong_clocks import WrongClocks
 
 WHOLE_WITHIN = 60.0  # seconds in which a node with an older disk must have all entries again

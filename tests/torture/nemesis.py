@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
+from raftlog.utils import clock
 from tests.torture.clients import Clients
 from tests.torture.disks import Disks
 from tests.torture.machines import Machines
@@ -46,7 +46,7 @@ EXITS_WITHIN: Final = 5.0  # seconds from a failed start to the end of the proce
 
 @dataclass(eq=False)
 class Strike:
-    """A fault that has happened. Its times are those of raftlog.runtime.clock."""
+    """A fault that has happened. Its times are those of raftlog.utils.clock."""
 
     kind: str
     victims: tuple[str, ...]

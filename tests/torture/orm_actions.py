@@ -9,7 +9,7 @@ from __future__ import annotations
 from django.db import close_old_connections, connection, transaction
 from django.db.models import F, QuerySet, Value
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture import orm_rows
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE, PAIRS, PLACES, version_of
 from tests.torture.records import Attempt

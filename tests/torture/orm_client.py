@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture import orm_rows, records
 from tests.torture.orm_rows import DEFERRED, IMMEDIATE, OPTIMISTIC
 from tests.torture.records import Attempt, Broken, Called, Ended, Noted, Prepared, Recorder

@@ -11,7 +11,7 @@ from typing import Any
 
 from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write
 from tests.torture import orm_promises, records

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.exceptions import NotProposed, RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture import orm_rows, records
 from tests.torture.orm_client import INSERTS, READS, OrmWork, Worker
 from tests.torture.records import Called, Noted, Recorder

@@ -8,9 +8,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.runtime import clock
-from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
+from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.testing.processes import ProcessCluster
+from raftlog.utils import clock
 from tests.backends.postgresql import Replica, connect
 from tests.server_faults import FaultyServer
 from tests.torture import sick_primaries

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.transport.handshake import Hello
+from raftlog.raft.transport.handshake import Hello
 
 Pair = tuple[str, str]  # (sending node, receiving node)
 CHUNK_BYTES: Final = 64 * 1024

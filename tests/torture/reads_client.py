@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.checkers.history import History
 from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 

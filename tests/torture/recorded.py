@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import ClassVar
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import NodeProcess, ProcessCluster
+from raftlog.utils import clock
 from tests.torture import orm_verify, verify
 from tests.torture.asking import NodeAddress, Work
 from tests.torture.clients import Launch

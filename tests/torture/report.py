@@ -33,7 +33,7 @@ class Report(msgspec.Struct):
     network: str
     minutes: float
     workload: str = "commands"
-    started_at: float = 0.0  # of the faults, by raftlog.runtime.clock
+    started_at: float = 0.0  # of the faults, by raftlog.utils.clock
     ended_at: float = 0.0
     rounds: int = 0
     client_processes: int = 0

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
 from raftlog.testing.processes import ProcessCluster, leader_of, node_names
+from raftlog.utils import clock
 from tests.torture import verify
 from tests.torture.disks import Disks
 from tests.torture.exactly_once import ExactlyOnce

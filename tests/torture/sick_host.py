@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.clients import Launch
 from tests.torture.nemesis import Strike
 from tests.torture.report import Report

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, run_threads
 
 LOCK_TIMEOUT: Final = 5.0  # seconds; Django's default

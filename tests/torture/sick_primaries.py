@@ -8,8 +8,8 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.runtime import clock
 from raftlog.testing.processes import ProcessCluster, leader_of
+from raftlog.utils import clock
 from tests import server_faults
 from tests.torture import records
 from tests.torture.orm_promises import Checked

@@ -11,12 +11,12 @@ import threading
 import msgspec
 import pytest
 
-from raftlog.consensus.entries import KEY, client_header
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
+from raftlog.raft.consensus.entries import KEY, client_header
+from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
+from raftlog.raft.transport.handshake import Hello
 from raftlog.testing.processes import free_ports
-from raftlog.transport.handshake import Hello
+from raftlog.utils import clock
 from tests import services
 from tests.torture import __main__ as command_line
 from tests.torture import asking, records

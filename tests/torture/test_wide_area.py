@@ -9,7 +9,7 @@ import signal
 import pytest
 
 from benchmarks.load import payload_maker
-from raftlog.runtime.ports import APPLIED, Outcome
+from raftlog.raft.server.ports import APPLIED, Outcome
 from raftlog.testing.processes import NodeProcess, ProcessCluster, free_ports, node_names
 from tests.torture.wide_area import Link, Schedule, WideAreaNetwork, links_between
 
@@ -50,12 +50,12 @@ def test_the_default_settings_work_with_150_ms_between_nodes(tmp_path, settings)
     names = node_names(3)
     far = {frozenset((a, b)): 0.15 for a in names for b in names if a != b}
     network = WideAreaNetwork(names, free_ports(2 * len(names)), links_between(names, far, jitter=0.01, loss=0.01))
-    options = {"MEMBERS": network.members, "STATE_MACHINE": "log"}
+    options = {"MEMBERS": network.members}
     try:
         with ProcessCluster(
             3,
             tmp_path,
-            settings_module="benchmarks.site.settings",
+            settings_module="benchmarks.log_only.settings",
             options=options,
             node_options=network.node_options(),
         ) as cluster:

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.exceptions import StorageError
-from raftlog.runtime import clock
-from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
-from raftlog.storage import open_storage
+from raftlog.raft.log import open_storage
+from raftlog.utils import clock
 from tests.checkers.history import Operation
 from tests.checkers.linearizability import Counterexample, check
 from tests.checkers.models import KeyValueMap

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.torture.records import Broken, Recorder
 
 Work = TypeVar("Work")

@@ -70,7 +70,7 @@ class Workload(ABC):
         return f"{self.clients.started} client processes"
 
     def last_acknowledged(self) -> float:
-        """When the cluster last acknowledged a client's write, by raftlog.runtime.clock, or 0."""
+        """When the cluster last acknowledged a client's write, by raftlog.utils.clock, or 0."""
         path = self.directory / ACKNOWLEDGED
         return float(path.read_text() or 0) if path.exists() else 0.0
 

@@ -12,10 +12,10 @@ from contextlib import closing
 from pathlib import Path
 
 from raftlog.client.session import ClientSession
+from raftlog.commands import codec
 from raftlog.exceptions import NotProposed
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED, NOT_PROPOSED, Proposer
-from raftlog.state_machine.commands import codec
+from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, Proposer
+from raftlog.utils import clock
 
 TIMEOUT = 30.0  # seconds that one write may take
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 ENVIRONMENT_VARIABLE: Final = "RAFTLOG_TEST_CLOCK_ERROR"
 

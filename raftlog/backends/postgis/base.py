@@ -11,7 +11,7 @@ from django.contrib.gis.db.backends.postgis import base as stock
 from psycopg.types import TypeInfo
 
 from raftlog.backends.postgresql import base
-from raftlog.runtime import staleness
+from raftlog.utils import staleness
 
 _TYPES = "SELECT name, t.oid, t.typarray FROM unnest(%s::text[]) AS name JOIN pg_type t ON t.oid = to_regtype(name)"
 

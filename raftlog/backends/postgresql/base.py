@@ -20,9 +20,8 @@ from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
 from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply.apply_port import ApplyPort
+from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
-from raftlog.backends.postgresql.locks import gate
-from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.pooling import (
     NEEDS_DIRECT,
     direct_parameters,
@@ -30,14 +29,15 @@ from raftlog.backends.postgresql.pooling import (
     node_parameters,
     site_role,
 )
+from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.schema.ownership import assign_own_objects
 from raftlog.backends.postgresql.schema.setup import start_session
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import ApplyStopped
-from raftlog.runtime import staleness
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.utils import staleness
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -148,6 +148,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         with self.wrap_database_errors:
             port.cancel_blockers()
         return port
+
+    def configure_for_apply(self) -> None:
+        vars(self).pop("pg_version", None)  # Django caches it across connections, but the server may have been upgraded
+        # If a crash of the server lost entries, the node would confirm reads that miss them until it noticed.
+        with self.cursor() as cursor:
+            cursor.execute("SET synchronous_commit = local")
 
     def unblocking(self, raw: psycopg.Connection[Any]) -> contextlib.AbstractContextManager[None]:
         return Unblocker(raw).watching()

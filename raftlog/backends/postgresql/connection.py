@@ -19,8 +19,8 @@ from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.watched import WatchedConnection
 from raftlog.client import in_flight
-from raftlog.client.exceptions import NotReplicable
 from raftlog.client.waits import Wait, WaitEvent
+from raftlog.exceptions.database import NotReplicable
 
 
 class GuardedCursor:

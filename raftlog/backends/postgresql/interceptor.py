@@ -21,8 +21,7 @@ from psycopg import errors
 from psycopg import sql as psycopg_sql
 from psycopg.pq import TransactionStatus
 
-from raftlog.backends import large_statements
-from raftlog.backends.conditions import Equal, analyse
+from raftlog.apply.transactions.write_set import Replay, Statement
 from raftlog.backends.postgresql import single_write, stored_code, upkeep
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.proof import run_proved
@@ -34,6 +33,7 @@ from raftlog.backends.postgresql.schema import roles
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
+from raftlog.backends.postgresql.schema.table_schema import UNLOGGED_SQL
 from raftlog.backends.postgresql.sessions import CATALOG_AGE, Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.replayable import as_replay
@@ -46,12 +46,12 @@ from raftlog.backends.postgresql.sql.session_effects import (
 )
 from raftlog.backends.postgresql.sql.statements import CONTROL, StatementInfo, describe, replayable
 from raftlog.backends.postgresql.transaction import RUN_DEFERRED, Transaction
-from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import NotReplicable
-from raftlog.runtime import staleness
-from raftlog.state_machine.transactions.table_schema import UNLOGGED_SQL
-from raftlog.state_machine.transactions.write_set import Replay, Statement
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql import large_statements
+from raftlog.sql.conditions import Equal, analyse
+from raftlog.sql.statements import StatementKind
+from raftlog.utils import staleness
 
 # Gives the application's cursor a result without rows, for a statement that raftlog has run in another form.
 _NO_RESULT: Final = "SET LOCAL raftlog.rows_left = ''"

@@ -15,13 +15,13 @@ import psycopg
 from psycopg import errors, generators
 from psycopg.pq import ExecStatus, TransactionStatus
 
-from raftlog.backends.postgresql.locks import gate
-from raftlog.backends.postgresql.locks.prepared import finish_prepared
+from raftlog.apply.transactions.write_set import FORMAT, Abort, WriteSet, encode_write_set
+from raftlog.backends.postgresql.primary import gate
+from raftlog.backends.postgresql.primary.prepared import finish_prepared
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
-from raftlog.state_machine.transactions.write_set import FORMAT, Abort, WriteSet, encode_write_set
+from raftlog.utils import clock
 
 ENTRY_TIME: Final = 0.25  # seconds in which an entry that has been sent is usually applied
 TIMEOUT: Final = 2.0  # seconds to wait for the server, and for the log

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.backends.freshness import marks_of_names
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.table_schema import REPLICATED
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.statements import StatementInfo
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.table_marks import EVERYTHING, mark_of
+from raftlog.client.freshness import marks_of_names
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.table_marks import EVERYTHING, mark_of
 
 MAX_SCHEMAS: Final = 8  # tests may have several hosts in one process
 _EVERY_QUERY: Final = ""  # in place of a name

@@ -15,13 +15,13 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields, record
-from raftlog.backends.postgresql.locks.gate import begin_consistent, has_interrupted_commit
+from raftlog.backends.postgresql.primary.gate import begin_consistent, has_interrupted_commit
 from raftlog.backends.postgresql.schema.column_types import identifier
+from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA, computed_values
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.reading import BaseSnapshot
-from raftlog.state_machine.computed import SEARCH_EVERY_SCHEMA, computed_by_postgresql
 
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -109,7 +109,7 @@ class Snapshot(BaseSnapshot):
         return self._versions.table(table).changed  # rows have no versions of their own
 
     def _computed(self, table_schema: PostgreSQLTable) -> dict[str, str]:
-        return {} if table_schema.is_view else computed_by_postgresql(self._cursor, table_schema.oid)
+        return {} if table_schema.is_view else computed_values(self._cursor, table_schema.oid)
 
     def _images(
         self, table_schema: PostgreSQLTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]

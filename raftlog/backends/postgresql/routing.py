@@ -14,18 +14,18 @@ from psycopg import errors
 from psycopg.errors import Diagnostic
 from psycopg.pq import TransactionStatus
 
-from raftlog.backends.postgresql import failover, sessions
+from raftlog.apply.metadata.applied import CURRENT_ROW
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.versions import decode_recent
+from raftlog.apply.transactions.write_set import Primary
+from raftlog.backends.postgresql import sessions
 from raftlog.backends.postgresql.capture.changes import START
-from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.primary import failover, gate
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
-from raftlog.client.exceptions import PrimaryLost, ReadNotConfirmed
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.runtime import clock, forks, staleness
-from raftlog.state_machine.metadata.applied import CURRENT_ROW
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.versions import decode_recent
-from raftlog.state_machine.transactions.write_set import Primary
+from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
+from raftlog.utils import clock, forks, staleness
 
 RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
 PINGS_PER_IDLE_TIMEOUT: Final = 10  # at most, to keep the session that a busy connection is not using

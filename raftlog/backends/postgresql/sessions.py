@@ -27,7 +27,7 @@ from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, start_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
 from raftlog.backends.postgresql.sql.session_effects import Effect
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views
 MAX_DATABASES: Final = 16  # a test process sees many

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends import large_statements
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
 from raftlog.backends.postgresql.combined import send_between
@@ -19,7 +18,8 @@ from raftlog.backends.postgresql.schema.table_schema import Schema
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.backends.postgresql.transaction import Transaction
-from raftlog.backends.statements import StatementKind
+from raftlog.sql import large_statements
+from raftlog.sql.statements import StatementKind
 
 # A large transaction must not be prepared before its fragments are in the log, and a restart would use up the values of
 # a sequence. This is the limit for a statement's text together with its parameters, in characters.

@@ -15,6 +15,7 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import TransactionStatus
 
+from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
 from raftlog.backends.postgresql.schema import catalog_changes
@@ -22,8 +23,7 @@ from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.schema.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.transaction import Transaction
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.transactions.write_set import Statement
+from raftlog.exceptions.database import NotReplicable
 
 ABORT: Final = "DO $$ BEGIN RAISE 'raftlog aborts this transaction, whose last statement has failed'; END $$"
 # Whether TRUNCATE may remove rows that its capture trigger does not see: those that a snapshot or a policy hides, and

@@ -22,43 +22,13 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
-from raftlog.backends.postgresql import failover, interruption
-from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
-from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
-from raftlog.backends.postgresql.capture.stack import EMPTY
-from raftlog.backends.postgresql.locks import gate
-from raftlog.backends.postgresql.locks.node_death import NodeWatch
-from raftlog.backends.postgresql.locks.prepared import finish_prepared
-from raftlog.backends.postgresql.locks.unblocker import Unblocker
-from raftlog.backends.postgresql.routing import STATE_LOST, Begun, Router
-from raftlog.backends.postgresql.schema.altering import Altering
-from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
-from raftlog.backends.postgresql.sessions import Session
-from raftlog.backends.postgresql.sql.session_effects import LISTED, Effect
-from raftlog.backends.postgresql.sql.statements import describe
-from raftlog.backends.transaction import BaseTransaction, State
-from raftlog.client import effects
-from raftlog.client.exceptions import (
-    NotReplicable,
-    PrimaryLost,
-    ReadNotConfirmed,
-    TransactionConflict,
-    TransactionNotProposed,
-    TransactionOutcomeUnknown,
-    retry_error,
-)
-from raftlog.client.propose import limits
-from raftlog.client.retry import retry
-from raftlog.client.transaction_log import TransactionLog
-from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
-from raftlog.runtime import clock
-from raftlog.state_machine.commands.context import is_applying, runs_command
-from raftlog.state_machine.metadata.changes import ChangeCollector
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
-from raftlog.state_machine.transactions.fingerprint import as_sum, row_number
-from raftlog.state_machine.transactions.fragments import FRAGMENTS_EXPIRED
-from raftlog.state_machine.transactions.table_schema import TableSchema
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.applying import is_applying, runs_command
+from raftlog.apply.metadata.changes import ChangeCollector
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
+from raftlog.apply.transactions.fingerprint import as_sum, row_number
+from raftlog.apply.transactions.fragments import FRAGMENTS_EXPIRED
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.write_set import (
     FORMAT,
     HAS_NOTIFICATIONS,
     HAS_REPLAYS,
@@ -73,6 +43,36 @@ from raftlog.state_machine.transactions.write_set import (
     SequencePositions,
     WriteSet,
 )
+from raftlog.backends.postgresql import interruption
+from raftlog.backends.postgresql.apply.applier import ABORTED, DUPLICATE_COMMAND, OLD_EPOCH, TransactionApplier
+from raftlog.backends.postgresql.apply.unblocker import Unblocker
+from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
+from raftlog.backends.postgresql.capture.stack import EMPTY
+from raftlog.backends.postgresql.primary import failover, gate
+from raftlog.backends.postgresql.primary.node_death import NodeWatch
+from raftlog.backends.postgresql.primary.prepared import finish_prepared
+from raftlog.backends.postgresql.routing import STATE_LOST, Begun, Router
+from raftlog.backends.postgresql.schema.altering import Altering
+from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
+from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sql.session_effects import LISTED, Effect
+from raftlog.backends.postgresql.sql.statements import describe
+from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.client import effects
+from raftlog.client.propose import limits
+from raftlog.client.rejections import retry_error
+from raftlog.client.retry import retry
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
+from raftlog.exceptions.database import (
+    NotReplicable,
+    PrimaryLost,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    TransactionOutcomeUnknown,
+)
+from raftlog.utils import clock
 
 ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes each time
 # Runs the deferred constraints and triggers as COMMIT would, which is without a time limit.

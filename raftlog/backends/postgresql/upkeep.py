@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
+from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.transaction import Transaction
-from raftlog.state_machine.tokens import postgresql_tokens, without_comments
-from raftlog.state_machine.transactions.write_set import UpkeepStatement
+from raftlog.sql.tokens import postgresql_tokens, without_comments
 
 WORDS = ("ANALYZE", "ANALYSE", "VACUUM")
 

@@ -10,7 +10,7 @@ import psycopg
 from psycopg import errors, waiting
 from psycopg.pq import TransactionStatus
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 WATCH_INTERVAL: Final = 0.5  # seconds
 

@@ -17,21 +17,23 @@ from django.db.backends.sqlite3 import base as stock
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
 from raftlog.backends.sqlite3.apply.apply_port import ApplyPort
+from raftlog.backends.sqlite3.apply.deferred_keys import DeferredKeyGuard
 from raftlog.backends.sqlite3.connection import Connection, Cursor
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.file import FILLING, DatabaseFile, is_complete, opened
 from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
 from raftlog.backends.sqlite3.locks.connection_lock import gate
 from raftlog.backends.sqlite3.locks.forking import transactions, wrappers
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
+from raftlog.backends.sqlite3.own_connection import SideConnection
 from raftlog.backends.sqlite3.reading import TableReader
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import DatabaseLocked, TransactionConflict, TransactionNotProposed
 from raftlog.client.node_log import log_for
-from raftlog.runtime import forks
-from raftlog.runtime.staleness import local_reads
-from raftlog.state_machine.sqlite_connection import SideConnection
-from raftlog.storage.access import make_database
+from raftlog.exceptions.database import DatabaseLocked, TransactionConflict, TransactionNotProposed
+from raftlog.raft.log.access import make_database
+from raftlog.utils import forks
+from raftlog.utils.staleness import local_reads
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -162,6 +164,16 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self._makes_file = True
         port: ApplyPort = super().open_apply_port()
         return port
+
+    def batch_guard(self) -> DeferredKeyGuard:
+        return DeferredKeyGuard(self)
+
+    def configure_for_apply(self) -> None:
+        # Take the write lock at BEGIN, because upgrading a read lock later can fail without waiting.
+        self.transaction_mode = "IMMEDIATE"
+
+    def has_open_transaction(self) -> bool:
+        return has_open_transaction(self.connection)
 
     def begin_filling(self) -> None:
         """If the database file does not exist yet, keep applications away from it until end_filling().

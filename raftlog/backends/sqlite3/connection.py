@@ -20,7 +20,7 @@ from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.sqlite3.callbacks import Callbacks
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
 
 if TYPE_CHECKING:
     from raftlog.backends.sqlite3.interceptor import StatementInterceptor

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from raftlog.client.exceptions import DatabaseReplaced
+from raftlog.exceptions.database import DatabaseReplaced
 
 Raw = TypeVar("Raw", bound=sqlite3.Connection)
 

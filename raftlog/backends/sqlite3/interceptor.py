@@ -15,17 +15,17 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+from raftlog.apply.applying import is_applying, runs_command
 from raftlog.backends.sqlite3 import upkeep
 from raftlog.backends.sqlite3.capture.fast_insert import FastInsert
 from raftlog.backends.sqlite3.capture.writer import Writer
 from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
 from raftlog.backends.sqlite3.sql.statements import StatementInfo, describe
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.commands.context import is_applying, runs_command
-from raftlog.state_machine.sqlite.virtual_tables import read_virtual_tables
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql.statements import StatementKind
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
 # The action and its first argument, as SQLite would pass them to an authorizer.

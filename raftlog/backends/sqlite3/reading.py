@@ -11,14 +11,14 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.versions import NO_VERSIONS, TableVersions
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.backends.sqlite3.apply.versions import Versions
+from raftlog.backends.sqlite3.own_connection import connect
+from raftlog.backends.sqlite3.schema.computed import computed_values, has_computed_keys
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.virtual_contents import answers, is_whole, keeps_content
-from raftlog.state_machine.computed import computed_by_sqlite, has_computed_keys
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.sqlite_connection import connect
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.versions import NO_VERSIONS, TableVersions
 
 PAUSE_STEPS: Final = 100_000  # SQLite virtual machine steps between pauses in a long statement
 
@@ -100,7 +100,7 @@ class Snapshot(BaseSnapshot):
             self._connection.set_progress_handler(None, 0)
 
     def _computed(self, table_schema: SQLiteTable) -> dict[str, str]:
-        return computed_by_sqlite(self._connection, table_schema.name)
+        return computed_values(self._connection, table_schema.name)
 
     def _images(
         self, table_schema: SQLiteTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]

@@ -21,7 +21,20 @@ from typing import Any, Final, TypeVar
 
 from django.db.utils import IntegrityError
 
-from raftlog.backends import freshness
+from raftlog.apply.transactions import fragments
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
+from raftlog.apply.transactions.step_builder import StepBuilder
+from raftlog.apply.transactions.table_schema import TableSchema, quoted
+from raftlog.apply.transactions.write_set import (
+    FOREIGN_KEYS_OFF,
+    FORMAT,
+    HAS_REPLAYS,
+    HAS_STATEMENTS,
+    SNAPSHOT,
+    SOLE_WRITER,
+    Addition,
+    WriteSet,
+)
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.keys import TransactionKeys
 from raftlog.backends.sqlite3.capture.read_set import Reads, ReadSet
@@ -29,6 +42,7 @@ from raftlog.backends.sqlite3.capture.savepoints import Savepoints
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.connection import Connection
 from raftlog.backends.sqlite3.database_state import DatabaseState
+from raftlog.backends.sqlite3.db_config import guard_shadows, has_open_transaction
 from raftlog.backends.sqlite3.file import DatabaseFile
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
@@ -41,43 +55,28 @@ from raftlog.backends.sqlite3.sql.additions import Additions
 from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
-from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import BaseTransaction, State
-from raftlog.client import effects
+from raftlog.client import effects, freshness
 from raftlog.client.contention import ROW_ATTEMPTS
-from raftlog.client.exceptions import (
-    DatabaseLocked,
-    NotReplicable,
-    ReadNotConfirmed,
-    TransactionConflict,
-    TransactionNotProposed,
-    WriteLockLost,
-    retry_error,
-)
 from raftlog.client.node_log import NodeLog
+from raftlog.client.rejections import retry_error
 from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
 from raftlog.client.write_lock import locked, lost
 from raftlog.conf import load_settings
 from raftlog.exceptions import WriteLockHeld
-from raftlog.runtime.lease_page import Lease
-from raftlog.runtime.table_marks import EVERYTHING
-from raftlog.state_machine.sqlite.config import guard_shadows, has_open_transaction
-from raftlog.state_machine.transactions import fragments
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, Refused, check_unchanged_since
-from raftlog.state_machine.transactions.step_builder import StepBuilder
-from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.write_set import (
-    FOREIGN_KEYS_OFF,
-    FORMAT,
-    HAS_REPLAYS,
-    HAS_STATEMENTS,
-    SNAPSHOT,
-    SOLE_WRITER,
-    Addition,
-    WriteSet,
+from raftlog.exceptions.database import (
+    DatabaseLocked,
+    NotReplicable,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    WriteLockLost,
 )
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.table_marks import EVERYTHING
+from raftlog.sql.statements import StatementKind
 
 # Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5

@@ -14,23 +14,23 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from raftlog.apply.transactions.table_schema import is_replicated, quoted
+from raftlog.apply.transactions.write_set import Statistics
 from raftlog.backends.sqlite3.apply.entry import read_statistics
 from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import NotReplicable
 from raftlog.client.write_lock import locked
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.vacuum import vacuum_members
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError, SnapshotError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock, staleness
-from raftlog.state_machine.sqlite.config import has_open_transaction
-from raftlog.state_machine.tokens import sqlite_tokens
-from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
-from raftlog.state_machine.transactions.write_set import Statistics
+from raftlog.exceptions.database import NotReplicable
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.vacuum import vacuum_members
+from raftlog.sql.tokens import sqlite_tokens
+from raftlog.utils import clock, staleness
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.backends")
 
@@ -160,7 +160,7 @@ def _set(transaction: Transaction, pragma: str, value: int) -> Iterator[None]:
 
 def _vacuum(transaction: Transaction, alias: str) -> None:
     """Vacuum every member, as `raft vacuum` does. Only a failure on this host is an error."""
-    from raftlog.snapshots.sqlite import vacuum  # it imports models, which cannot be loaded before a backend
+    from raftlog.backends.sqlite3.snapshot import vacuum  # it imports models, which cannot be loaded before a backend
 
     settings, status = load_settings(), None
     if not transaction.log.is_inline:

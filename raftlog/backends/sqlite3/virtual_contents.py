@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from sqlite3 import sqlite_version_info
 from typing import Any, Final
 
-from raftlog.state_machine.sqlite.virtual_tables import VirtualTables
-from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.sqlite3.schema.virtual_tables import VirtualTables
 
 # Full-text module -> the module that lists the terms in its index, and that module's extra arguments.
 _VOCABULARIES: Final = {"fts5": ("fts5vocab", ", 'instance'"), "fts4": ("fts4aux", ""), "fts3": ("fts4aux", "")}

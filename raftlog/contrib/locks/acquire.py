@@ -21,7 +21,7 @@ from raftlog.contrib.locks.exceptions import LockNotAcquired
 from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.contrib.locks.models import NAME_LENGTH, Claim
 from raftlog.exceptions import NodeUnavailable, NoLeader, NotLeader, OutcomeUnknown, Overloaded
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 # Seconds after which a silent waiter loses its place. The first FRONT waiters get less time, because a free lock waits
 # for them.

@@ -16,7 +16,7 @@ from raftlog.contrib.locks.renew import renewer
 from raftlog.contrib.locks.steps import Blocking, EventLoop, Steps, at_once
 from raftlog.contrib.locks.tables import LABEL, claims_of
 from raftlog.exceptions import RaftlogError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 RELEASE_TIMEOUT: Final = 2.0  # seconds, after which the renewer releases the lock in the background
 

@@ -16,10 +16,10 @@ from django.db import router, transaction
 from raftlog import is_applying
 from raftlog.contrib import require_app
 from raftlog.contrib.locks.exceptions import LockError, LockLost, StaleToken
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 # The fraction of the ttl that the holder relies on. Log time may run 10% faster than real time (MAX_STEERING in
-# consensus/log_time.py), which leaves 0.909. The rest allows for clock drift between hosts.
+# raft/consensus/log_time.py), which leaves 0.909. The rest allows for clock drift between hosts.
 SURE: Final = 0.85
 
 

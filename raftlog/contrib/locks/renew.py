@@ -11,8 +11,8 @@ from typing import Any, Final
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.exceptions import RaftlogError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.locks")
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from raftlog.contrib.locks import supervisor
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.supervisor import LOST
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run
 

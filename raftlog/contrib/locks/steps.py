@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from asgiref.sync import sync_to_async
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 Result = TypeVar("Result")
 

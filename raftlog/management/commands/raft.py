@@ -25,8 +25,8 @@ from raftlog.contrib import require_app
 from raftlog.exceptions import DirectoryInUse, RaftlogError
 from raftlog.management import raft
 from raftlog.management.output import Output, table
-from raftlog.program import reword
-from raftlog.runtime.staleness import local_reads
+from raftlog.utils.program import reword
+from raftlog.utils.staleness import local_reads
 
 # Appended to the help of subcommands that do not document their own exit codes.
 EXIT_CODES = """

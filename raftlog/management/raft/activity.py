@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.activity import collect_activity
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
+from raftlog.operations.status.activity import collect_activity
 
 
 def add_arguments(parser: CommandParser) -> None:

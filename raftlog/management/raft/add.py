@@ -22,11 +22,11 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.members import describe, tolerance
 from raftlog.conf import load_settings
-from raftlog.consensus.configuration import Server
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
+from raftlog.operations.membership.members import describe, tolerance
+from raftlog.raft.consensus.configuration import Server
 
 
 def add_arguments(parser: CommandParser) -> None:

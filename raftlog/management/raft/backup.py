@@ -37,13 +37,19 @@ from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.backup.make import back_up_to_file, back_up_to_storage, describe_here, verify_file, verify_storage
-from raftlog.backup.newest import LIST_BACKUPS
-from raftlog.backup.store import open_storage_named, stores_of
-from raftlog.cluster.ask import ask, fetch_status
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output, table, utc
+from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.backup.make import (
+    back_up_to_file,
+    back_up_to_storage,
+    describe_here,
+    verify_file,
+    verify_storage,
+)
+from raftlog.operations.backup.newest import LIST_BACKUPS
+from raftlog.operations.backup.store import open_storage_named, stores_of
 from raftlog.snapshots.file import SnapshotHeader, read_header
 from raftlog.snapshots.published import why_path_is_published, why_storage_is_published
 
@@ -86,10 +92,6 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None:
-    if settings.state_machine != "database":
-        raise CommandError(
-            f"STATE_MACHINE is {settings.state_machine!r}, so there is no database to back up. Remove that setting."
-        )
     describe, name = describe_here(settings), options["file"]
     reason = why_path_is_published(name) if name else why_storage_is_published(options["storage"], settings.cluster)
     if reason:
@@ -136,7 +138,7 @@ def show(file: str | None, output: Output) -> None:
         ("created", f"{utc(header.created_at)} by raftlog {header.raftlog}, {header.server}"),
         ("size", f"{header.content_bytes:,} bytes"),
         ("rows", f"{header.total_rows:,} in {len(header.rows)} tables"),
-        *((f"hook {each.name}", f"{each.size:,} bytes") for each in header.attachments),
+        ("uploads", f"{header.files.size:,} bytes"),
     ]
     output.show(table(["", ""], facts))
     largest = sorted(header.rows.items(), key=lambda each: (-each[1], each[0]))
@@ -178,6 +180,6 @@ def as_data(header: SnapshotHeader) -> dict[str, Any]:
         "rows": header.total_rows,
         "tables": header.rows,
         "bytes": header.content_bytes,
-        "attachments": {each.name: each.size for each in header.attachments},
+        "upload_bytes": header.files.size,
         "digest": header.digest.hex(),
     }

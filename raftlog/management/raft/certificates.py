@@ -19,10 +19,10 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from raftlog.cluster.ask import make_own_certificates
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
-from raftlog.transport.certificates import Certificates
+from raftlog.operations.ask import make_own_certificates
+from raftlog.raft.transport.certificates import Certificates
 
 
 def run(options: dict[str, Any], output: Output) -> None:

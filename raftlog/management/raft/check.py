@@ -28,22 +28,22 @@ from django.core import checks
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
 
-from raftlog.backup.elsewhere import find_member
-from raftlog.backup.litestream import litestream_problem
-from raftlog.backup.local_state import find_local_state
+from raftlog.apply.administration import administration_of
+from raftlog.apply.port import port_of
+from raftlog.backends.postgresql import connection_limits, database_access
+from raftlog.backends.sqlite3.litestream import litestream_problem
 from raftlog.checks import TAG
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.report import NodeStatus
-from raftlog.cluster.status import in_directory
 from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
-from raftlog.node import connection_limits, database_access
-from raftlog.snapshots.unreplicated import querying, refuse_unreplicated
-from raftlog.state_machine.port import port_of
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.backup.elsewhere import find_member
+from raftlog.operations.backup.local_state import find_local_state
+from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.status import in_directory
+from raftlog.snapshots.unreplicated import refuse_unreplicated
 
 OK, FAILED, WARNING = "ok", "failed", "warning"
-_LACKS_PRIVILEGE = "SELECT quote_ident(user) WHERE NOT has_parameter_privilege('session_replication_role', 'SET')"
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -122,25 +122,14 @@ def postgresql_rows(settings: Settings) -> Iterator[Row]:
     connection = connections[settings.database]
     if connection.vendor != "postgresql":
         return
-    from raftlog.backends.postgresql.schema.roles import problems_of_this_host  # it needs psycopg
-
     try:
-        problem = port_of(connection).pooler_problem()
-        with connection.wrap_database_errors:
-            role_problems = problems_of_this_host(settings.database)
-        with querying(settings.database) as query:
-            lacking = query(_LACKS_PRIVILEGE)
-            is_counting = query("SHOW track_counts") == [("on",)]
+        problem, setup_problems = port_of(connection).pooler_problem(), administration_of(connection).setup_problems()
     except (DatabaseError, SettingsError) as error:
-        problem, lacking, is_counting, role_problems = str(error).strip(), [], True, []
+        problem, setup_problems = str(error).strip(), []
     if problem or settings.direct_connection:
         yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
-    if not is_counting:
-        yield "track_counts", FAILED, "It is off, so writes cannot be verified. Set it to on in postgresql.conf."
-    for (role,) in lacking:
-        yield "privilege", FAILED, f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
-    for role_problem in role_problems:
-        yield "privilege", FAILED, role_problem
+    for subject, remedy in setup_problems:
+        yield subject, FAILED, remedy
 
 
 def port_row(settings: Settings) -> Row:

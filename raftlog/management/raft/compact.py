@@ -22,13 +22,13 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.ask import ask, fetch_status
-from raftlog.cluster.members import POLL_INTERVAL, Cluster
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import ITEMS, Output, table
-from raftlog.runtime import clock
+from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.membership.members import POLL_INTERVAL, Cluster
+from raftlog.utils import clock
 
 
 def add_arguments(parser: CommandParser) -> None:

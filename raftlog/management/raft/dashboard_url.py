@@ -20,10 +20,10 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.admin.links import COOKIE_LIFE, KEY_LIFE, PATH
 from raftlog.admin.pages import report_of_cluster
-from raftlog.cluster.ask import ask
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
+from raftlog.operations.ask import ask
 
 TIMEOUT = 2.0  # seconds for a node's answer
 

@@ -27,15 +27,15 @@ from django.conf import settings as django_settings
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
-from raftlog.cluster.status import in_directory
+from raftlog.backends.postgresql import connection_limits, database_access
 from raftlog.conf import Settings, load_settings, parse_address
-from raftlog.deploy.environment import service_environment
-from raftlog.deploy.files import render_files
-from raftlog.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
-from raftlog.node import connection_limits, database_access
-from raftlog.storage.access import own_as_directory
+from raftlog.operations.deploy.environment import service_environment
+from raftlog.operations.deploy.files import render_files
+from raftlog.operations.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
+from raftlog.operations.status.status import in_directory
+from raftlog.raft.log.access import own_as_directory
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
 

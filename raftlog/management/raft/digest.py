@@ -24,8 +24,10 @@ from typing import Any, Final
 
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.ask import ask
-from raftlog.cluster.digest import (
+from raftlog.conf import Settings, load_settings
+from raftlog.management.output import ITEMS, Output, table
+from raftlog.operations.ask import ask
+from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
     ClusterDigest,
     MemberDigest,
@@ -34,12 +36,10 @@ from raftlog.cluster.digest import (
     report,
     sentence,
 )
-from raftlog.cluster.entries import plain
-from raftlog.cluster.report import MemberStatus
-from raftlog.conf import Settings, load_settings
-from raftlog.management.output import ITEMS, Output, table
-from raftlog.state_machine.files.machine import UNKNOWN
-from raftlog.state_machine.files.media import is_configured
+from raftlog.operations.inspection.entries import plain
+from raftlog.operations.status.report import MemberStatus
+from raftlog.uploads.media import is_configured
+from raftlog.uploads.state_machine import UNKNOWN
 
 FILES_TIMEOUT: Final = 600.0  # seconds for a node to look at each of its files
 

@@ -32,16 +32,16 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.client.in_flight import has_requests
 from raftlog.client.open_requests import OpenRequest, collect_open_requests
-from raftlog.cluster.ask import ask, fetch_status
-from raftlog.cluster.members import poll
-from raftlog.cluster.status import collect
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.management.output import Output
-from raftlog.runtime import clock
-from raftlog.storage.data_directory import METADATA
-from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.markers import DRAINED, END_STREAMS, is_marked, mark, unmark
+from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.membership.members import poll
+from raftlog.operations.status.status import collect
+from raftlog.raft.log.data_directory import METADATA
+from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.raft.log.markers import DRAINED, END_STREAMS, is_marked, mark, unmark
+from raftlog.utils import clock
 
 RESTART_TIMEOUT: Final = 15.0  # seconds to wait for other hosts that are not up, because one may just be restarting
 ANSWER_TIMEOUT: Final = 5.0  # seconds for one answer of a node

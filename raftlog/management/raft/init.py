@@ -31,29 +31,28 @@ from django.conf import settings as django_settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backup.adopt import (
+from raftlog.backends.sqlite3.litestream import litestream_problem
+from raftlog.conf import Settings, load_settings
+from raftlog.exceptions import RaftlogError
+from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
+from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.backup.adopt import (
     adopt,
     count_files,
     earlier_log,
     has_begun,
     linked_files,
-    refuse_missing_privileges,
-    refuse_unlogged,
+    refuse_unreplicable,
 )
-from raftlog.backup.elsewhere import count_missing, find_member
-from raftlog.backup.empty import move_directory, now_stamp
-from raftlog.backup.litestream import litestream_problem
-from raftlog.backup.local_state import find_local_state
-from raftlog.backup.losses import Loss, entries_not_applied
-from raftlog.backup.store import BackupError
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.conditions import STOP, describe_condition, raft_step
-from raftlog.conf import Settings, load_settings
-from raftlog.exceptions import RaftlogError
-from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
-from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
-from raftlog.program import migrate_command, reword
+from raftlog.operations.backup.elsewhere import count_missing, find_member
+from raftlog.operations.backup.empty import move_directory, now_stamp
+from raftlog.operations.backup.local_state import find_local_state
+from raftlog.operations.backup.losses import Loss, entries_not_applied
+from raftlog.operations.backup.store import BackupError
+from raftlog.operations.status.conditions import STOP, describe_condition, raft_step
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
+from raftlog.utils.program import migrate_command, reword
 
 # Tables that `migrate` populates in any database.
 DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
@@ -70,10 +69,6 @@ def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`
-    if settings.state_machine != "database":
-        raise CommandError(
-            f"STATE_MACHINE is {settings.state_machine!r}, so there is no database to adopt. Remove that setting."
-        )
     tables = prepare(settings, options, output)
     with output.progress("computing the tables' checksums", counts=PERCENT):
         configuration = adopt(settings)
@@ -101,8 +96,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     alias = settings.database
     if problem := litestream_problem(alias):
         raise BackupError(f"{problem} Nothing was changed.")
-    refuse_unlogged(alias)
-    refuse_missing_privileges(alias)
+    refuse_unreplicable(alias)
     found = inspect_database(alias)
     if not found.tables:
         raise BackupError(

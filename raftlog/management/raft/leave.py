@@ -24,14 +24,14 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
 from raftlog.backends import ENGINES
-from raftlog.backup.adopt import leave
-from raftlog.backup.behind import reasons_to_be_behind
-from raftlog.backup.empty import now_stamp
-from raftlog.backup.losses import entries_not_applied
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output
-from raftlog.state_machine.files.media import is_configured
+from raftlog.operations.backup.adopt import leave
+from raftlog.operations.backup.behind import reasons_to_be_behind
+from raftlog.operations.backup.empty import now_stamp
+from raftlog.operations.backup.losses import entries_not_applied
+from raftlog.uploads.media import is_configured
 
 
 def add_arguments(parser: CommandParser) -> None:

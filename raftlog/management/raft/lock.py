@@ -38,7 +38,7 @@ from raftlog.contrib import require_tables
 from raftlog.contrib.locks.exceptions import LockNotAcquired
 from raftlog.exceptions import NotMigrated, RaftlogError
 from raftlog.management.output import Output
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 REQUIRED_APP = "raftlog.contrib.locks"
 JSON_HELP = ""  # no --json option

@@ -28,11 +28,11 @@ from django.core.management.base import CommandError, CommandParser
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 
-from raftlog.cluster.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
-from raftlog.cluster.read_log import Matches, Reader, columns_of, open_source
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
-from raftlog.runtime import clock
+from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
+from raftlog.operations.inspection.read_log import Matches, Reader, columns_of, open_source
+from raftlog.utils import clock
 
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
 JSON_HELP = "print each entry as a JSON object on its own line"

@@ -22,11 +22,11 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.members import Cluster, describe, tolerance
 from raftlog.conf import load_settings
-from raftlog.consensus.configuration import Configuration
 from raftlog.management.confirm import add_noinput_argument
 from raftlog.management.output import PERCENT, Output, table
+from raftlog.operations.membership.members import Cluster, describe, tolerance
+from raftlog.raft.consensus.configuration import Configuration
 
 COLUMNS = ("node", "role", "leader", "priority", "may lead", "connected", "lag", "address")
 

@@ -13,10 +13,10 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.ask import ask
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
+from raftlog.operations.ask import ask
 
 JSON_HELP = ""  # no --json option
 

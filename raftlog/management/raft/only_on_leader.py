@@ -27,7 +27,7 @@ from raftlog.contrib import require_tables
 from raftlog.contrib.leader import DEFAULT_TTL, lock_name
 from raftlog.management.output import Output
 from raftlog.management.raft.lock import add_command, command_of
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 REQUIRED_APP = "raftlog.contrib.locks"
 JSON_HELP = ""  # no --json option

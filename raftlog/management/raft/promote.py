@@ -11,9 +11,9 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.members import describe, tolerance
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
+from raftlog.operations.membership.members import describe, tolerance
 
 
 def add_arguments(parser: CommandParser) -> None:

@@ -23,17 +23,17 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.backup.empty import move_aside
-from raftlog.backup.losses import rows_that_no_member_has
-from raftlog.backup.recover import Plan, execute_plan, make_plan
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.conditions import raft_step
-from raftlog.cluster.reach import SILENCE, cause_of
-from raftlog.cluster.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss, refuse_running_node
 from raftlog.management.output import Output, render_steps, table, utc
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.backup.empty import move_aside
+from raftlog.operations.backup.losses import rows_that_no_member_has
+from raftlog.operations.backup.recover import Plan, execute_plan, make_plan
+from raftlog.operations.backup.survivors import Survivor, SurvivorError, encode_report, read, read_directory
+from raftlog.operations.status.conditions import raft_step
+from raftlog.operations.status.reach import SILENCE, cause_of
 
 
 def add_arguments(parser: CommandParser) -> None:

@@ -37,22 +37,22 @@ from typing import Any, Final
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
 
-from raftlog.backup.empty import empty_database, now_stamp
-from raftlog.backup.losses import rows_that_no_log_holds
-from raftlog.backup.replacement import fetch_replacement
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.survivors import other_members, read_directory
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import DirectoryInUse, RaftlogError, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.verify import finding_as_data, verify_data_directory
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.backup.empty import empty_database, now_stamp
+from raftlog.operations.backup.losses import rows_that_no_log_holds
+from raftlog.operations.backup.replacement import fetch_replacement
+from raftlog.operations.backup.survivors import other_members, read_directory
+from raftlog.raft.log import Storage, open_storage
+from raftlog.raft.log.data_directory import LOCK
+from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.repair import RepairPlan, execute_plan, plan_repair
 from raftlog.snapshots.unreplicated import inspect_database
-from raftlog.storage import Storage, open_storage
-from raftlog.storage.data_directory import LOCK
-from raftlog.storage.filesystem import RealFileSystem
-from raftlog.storage.raft_log import load_raft_log
-from raftlog.storage.repair import RepairPlan, execute_plan, plan_repair
 
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
 NO_OTHER_COPY: Final = (

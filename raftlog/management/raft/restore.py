@@ -29,9 +29,13 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.backup.empty import move_directory, now_stamp
-from raftlog.backup.losses import Loss, rows_that_no_log_holds
-from raftlog.backup.restore import (
+from raftlog.conf import Settings, load_settings
+from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
+from raftlog.management.output import Output, utc
+from raftlog.management.raft.log import parse_time
+from raftlog.operations.backup.empty import move_directory, now_stamp
+from raftlog.operations.backup.losses import Loss, rows_that_no_log_holds
+from raftlog.operations.backup.restore import (
     Entries,
     Goal,
     Keys,
@@ -44,15 +48,11 @@ from raftlog.backup.restore import (
     refuse_unusable,
     restore,
 )
-from raftlog.backup.store import BackupError, BackupStore, open_storage_named, stores_of
-from raftlog.backup.unfinished import has_restored_log, is_installed
-from raftlog.conf import Settings, load_settings
-from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
-from raftlog.management.output import Output, utc
-from raftlog.management.raft.log import parse_time
+from raftlog.operations.backup.store import BackupError, BackupStore, open_storage_named, stores_of
+from raftlog.operations.backup.unfinished import has_restored_log, is_installed
+from raftlog.raft.log.data_directory import METADATA
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
-from raftlog.storage.data_directory import METADATA
 
 INCOMING = "restore-incoming"
 

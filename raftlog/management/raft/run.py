@@ -29,11 +29,10 @@ from django.db import DatabaseError
 from django.utils.module_loading import import_string
 
 import raftlog
-from raftlog import conf, loggers
+from raftlog import conf
 from raftlog.admin.links import LinkedPages
-from raftlog.backup.elsewhere import find_member
+from raftlog.apply.failures import is_damage
 from raftlog.client.this_process import current_node
-from raftlog.cluster.conditions import describe_condition
 from raftlog.conf import load_settings
 from raftlog.exceptions import (
     AddressInUse,
@@ -45,16 +44,18 @@ from raftlog.exceptions import (
     LogLost,
     RaftlogError,
 )
-from raftlog.log_fields import log_fields
 from raftlog.management.output import Output, in_plain_text, render_condition
 from raftlog.node.run import keep_last_end, run_node
-from raftlog.runtime.component import requests_of
-from raftlog.state_machine.failures import is_damage
-from raftlog.storage.data_directory import METADATA
+from raftlog.operations.backup.elsewhere import find_member
+from raftlog.operations.status.conditions import describe_condition
+from raftlog.raft.log.data_directory import METADATA
+from raftlog.raft.server.component import requests_of
+from raftlog.utils import loggers
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
-# Maps each startup error to the condition in cluster/conditions.py that explains how to fix it.
+# Maps each startup error to the condition in operations/status/conditions.py that explains how to fix it.
 CONDITIONS: Final[dict[type, str]] = {
     AddressInUse: "address_in_use",
     DatabaseExchanged: "database_unusable",
@@ -128,7 +129,7 @@ def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:
 
 
 def condition_of(error: Exception) -> str:
-    """Return the condition (cluster/conditions.py) that explains how to fix this error."""
+    """Return the condition (operations/status/conditions.py) that explains how to fix this error."""
     if isinstance(error, DatabaseError) and is_damage(error):
         return "database_unusable"
     if isinstance(error, LogDamaged) and error.path.endswith(f"/{METADATA}"):

@@ -51,11 +51,13 @@ from rich.filesize import decimal
 from rich.live import Live
 from rich.text import Text
 
-from raftlog.cluster import reach
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.dates import date_sentences
-from raftlog.cluster.report import ClusterReport, MemberReport
-from raftlog.cluster.status import (
+from raftlog.conf import load_settings
+from raftlog.management.output import Foldable, Output, render_condition, table
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.status import reach
+from raftlog.operations.status.dates import date_sentences
+from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.operations.status.status import (
     collect,
     feature_sentence,
     milliseconds,
@@ -65,9 +67,7 @@ from raftlog.cluster.status import (
     snapshot_of,
     write_lock_sentence,
 )
-from raftlog.conf import load_settings
-from raftlog.management.output import Foldable, Output, render_condition, table
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 
 def add_arguments(parser: CommandParser) -> None:

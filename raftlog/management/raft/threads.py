@@ -15,10 +15,10 @@ from typing import Any
 
 from django.core.management.base import CommandParser
 
-from raftlog.cluster.ask import ask
-from raftlog.cluster.read_log import address_of
 from raftlog.conf import load_settings
 from raftlog.management.output import Output, table
+from raftlog.operations.ask import ask
+from raftlog.operations.inspection.read_log import address_of
 
 
 def add_arguments(parser: CommandParser) -> None:

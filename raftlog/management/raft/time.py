@@ -23,11 +23,11 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.members import Cluster
 from raftlog.conf import load_settings
-from raftlog.consensus.clocks import format_duration
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
+from raftlog.operations.membership.members import Cluster
+from raftlog.raft.consensus.clocks import format_duration
 
 
 def add_arguments(parser: CommandParser) -> None:

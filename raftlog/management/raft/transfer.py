@@ -20,9 +20,9 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.members import Cluster, poll
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
+from raftlog.operations.membership.members import Cluster, poll
 
 
 def user_name() -> str:

@@ -24,11 +24,11 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.cluster.digest import find_members
-from raftlog.cluster.vacuum import vacuum_members
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import PERCENT, Output, table
+from raftlog.operations.divergence.cluster_digest import find_members
+from raftlog.operations.vacuum import vacuum_members
 
 
 def add_arguments(parser: CommandParser) -> None:

@@ -20,25 +20,22 @@ exit codes:
 from __future__ import annotations
 
 import os
-import sqlite3
-from contextlib import closing
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from django.core.management.base import CommandParser
 from django.db import DatabaseError, connections
 
+from raftlog.apply.administration import administration_of
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
-from raftlog.runtime import clock
-from raftlog.state_machine.sqlite_connection import connect
-from raftlog.storage.data_directory import METADATA
-from raftlog.storage.filesystem import FileSystem, RealFileSystem
-from raftlog.storage.verify import Finding, check_directory, still_found, total_bytes
+from raftlog.raft.log.data_directory import METADATA
+from raftlog.raft.log.filesystem import FileSystem, RealFileSystem
+from raftlog.raft.log.verify import Finding, check_directory, still_found, total_bytes
+from raftlog.utils import clock
 
 INTACT, DAMAGED, NO_LOG = 0, 1, 2
 RECHECK_DELAYS: Final = (0.2, 1.0)  # seconds before rechecking a finding that a concurrent write may explain
-MAX_PROBLEMS: Final = 20  # reported per kind of database check
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -119,43 +116,6 @@ def check_database(alias: str, output: Output) -> tuple[str, list[str]]:
     connection = connections[alias]
     output.line(f"checking database {alias} ({connection.vendor}) …")
     try:
-        if connection.vendor == "sqlite":
-            return _check_sqlite(alias, os.fspath(connection.settings_dict["NAME"]))
-        return _check_postgresql(alias)
-    except (sqlite3.Error, DatabaseError) as error:
+        return administration_of(connection).check_integrity()
+    except DatabaseError as error:
         return "", [f"it cannot be read: {error}"]
-
-
-def _check_sqlite(alias: str, path: str) -> tuple[str, list[str]]:
-    """Use a separate read-only connection, so that writers are not blocked."""
-    with closing(connect(alias, path, "ro")) as connection:
-        rows = connection.execute(f"PRAGMA integrity_check({MAX_PROBLEMS})").fetchall()
-        problems = [f"integrity_check: {text}" for (text,) in rows if text != "ok"]
-        for table, row_id, parent, _ in connection.execute("PRAGMA foreign_key_check").fetchmany(MAX_PROBLEMS):
-            problems.append(f"foreign_key_check: row {row_id} of {table} refers to a missing row of {parent}")
-    return "integrity_check and foreign_key_check are ok", problems
-
-
-def _check_postgresql(alias: str) -> tuple[str, list[str]]:
-    """Report the server's checksum failures, and check every B-tree index if amcheck is installed."""
-    problems = []
-    with connections[alias].cursor() as cursor:
-        cursor.execute("SELECT checksum_failures FROM pg_stat_database WHERE datname = current_database()")
-        (failures,) = cursor.fetchone()
-        if failures:
-            problems.append(f"the server counted {failures} blocks with a wrong checksum")
-        cursor.execute("SELECT 1 FROM pg_extension WHERE extname = 'amcheck'")
-        if cursor.fetchone() is None:
-            return "no checksum failures; indexes were not checked (that requires CREATE EXTENSION amcheck)", problems
-        cursor.execute(
-            "SELECT i.indexrelid::regclass::text FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid "
-            "JOIN pg_am a ON a.oid = c.relam JOIN pg_namespace n ON n.oid = c.relnamespace "
-            "WHERE a.amname = 'btree' AND i.indisvalid AND c.relpersistence = 'p' AND n.nspname NOT LIKE 'pg\\_%%'"
-        )
-        indexes = [name for (name,) in cursor.fetchall()]
-        for name in indexes:
-            try:
-                cursor.execute("SELECT bt_index_check(%s::regclass, true)", [name])
-            except DatabaseError as error:
-                problems.append(f"index {name}: {error}")
-    return f"no checksum failures; {len(indexes)} indexes agree with their tables", problems

@@ -23,15 +23,15 @@ from typing import Any
 
 from django.test.utils import override_settings
 
+from raftlog.backends.sqlite3.contents import MAX_SHOWN, differences, read_contents
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime import clock
-from raftlog.testing.cluster.contents import MAX_SHOWN, differences, read_contents
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
+from raftlog.utils import clock
 
 START_TIMEOUT = 30.0  # seconds: the machine may be busy
 

@@ -14,11 +14,11 @@ from functools import partial
 from queue import SimpleQueue
 
 from raftlog.exceptions import TransportError
-from raftlog.runtime import clock
-from raftlog.runtime.ports import ChannelFactory, PeerMessage
-from raftlog.runtime.server import RaftServer
-from raftlog.runtime.threads import SetStatus
-from raftlog.transport.frames import PEER_CODEC
+from raftlog.raft.server.ports import ChannelFactory, PeerMessage
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.raft.transport.frames import PEER_CODEC
+from raftlog.utils import clock
 
 Requests = SimpleQueue[PeerMessage | None]
 

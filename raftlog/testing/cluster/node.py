@@ -7,16 +7,17 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.commands.runner import Runner
 from raftlog.conf import Settings
-from raftlog.consensus.entries import EntryBatch
-from raftlog.consensus.state import Role
 from raftlog.exceptions import ApplyStopped
 from raftlog.node.node import STOP_TIMEOUT, Node
-from raftlog.runtime.component import Component
-from raftlog.runtime.ports import MaintenanceHooks, Outcome
-from raftlog.runtime.server import RaftServer
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.storage import Storage
+from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.log import Storage
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.ports import MaintenanceHooks, Outcome
+from raftlog.raft.server.server import RaftServer
 from raftlog.testing.cluster.network import MemoryNetwork
 
 
@@ -84,7 +85,7 @@ class ClusterNode:
 
     def _start(self) -> None:
         self.gate.set()
-        self.machine = GatedMachine(self._settings.database, is_leader=lambda: self.leads)
+        self.machine = GatedMachine(self._settings.database, Runner(), is_leader=lambda: self.leads)
         self.machine.gate = self.gate
         channels = self._network.channel_factory(self.name)
         self._node = BareNode(self._settings, state_machine=self.machine, channel_factory=channels)

@@ -12,20 +12,14 @@ import psycopg
 from django.db import connections
 from psycopg.conninfo import make_conninfo
 
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
+from raftlog.apply.transactions.fingerprint import sum_of
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.schema import roles
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
-from raftlog.state_machine.transactions.fingerprint import sum_of
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import (
-    CHANGES_PRIMARY,
-    FORMAT,
-    Primary,
-    WriteSet,
-    encode_write_set,
-)
 from tests import services
 
 SCHEMA = """

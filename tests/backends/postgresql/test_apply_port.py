@@ -7,12 +7,12 @@ import psycopg
 import pytest
 from django.db import OperationalError, transaction
 
+from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.postgresql.apply.apply_port import ApplyPort
-from raftlog.backends.postgresql.locks.unblocker import parameters_of
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.exceptions import ApplyStopped
-from raftlog.fingerprints.differences import remainders
-from raftlog.state_machine.metadata.tables import ensure_tables
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.operations.divergence.differences import remainders
 from tests.backends.postgresql import SCHEMA, Cluster, Running, connect, parameter_privileges_locked
 from tests.waiting import wait_until
 

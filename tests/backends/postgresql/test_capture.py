@@ -9,8 +9,8 @@ from django.db import transaction
 from raftlog.backends.postgresql.capture import stack
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.capture.stack import EMPTY, Change, ChangeStack
-from raftlog.client.exceptions import NotReplicable
 from raftlog.client.transaction_log import InlineLog
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, Cluster, Replica, Running, connect, settings
 
 WORDS = "SELECT * FROM worded ORDER BY 1"

@@ -5,8 +5,8 @@ from contextlib import ExitStack
 import pytest
 from django.db import connections
 
+from raftlog.backends.postgresql import connection_limits, database_access
 from raftlog.management.raft.check import OK, WARNING, limit_results
-from raftlog.node import connection_limits, database_access
 from tests.backends.postgresql import connect
 from tests.backends.postgresql.ordinary_roles import ordinary_roles
 

@@ -7,13 +7,8 @@ import msgspec
 import pytest
 from django.db import connection
 
-from raftlog.backends.postgresql.locks import gate
-from raftlog.conf import load_settings
-from raftlog.consensus.entries import TRANSACTION, EntryBatch, client_payload
-from raftlog.exceptions import ApplyStopped
-from raftlog.runtime.ports import ApplyProgress
-from raftlog.state_machine.port import Mode
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.port import Mode
+from raftlog.apply.transactions.write_set import (
     CHANGES_PRIMARY,
     FORMAT,
     HAS_NOTIFICATIONS,
@@ -26,9 +21,14 @@ from raftlog.state_machine.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
+from raftlog.backends.postgresql.primary import gate
+from raftlog.conf import load_settings
+from raftlog.exceptions import ApplyStopped
+from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch, client_payload
+from raftlog.raft.server.ports import ApplyProgress
+from tests.apply.log import SESSION, apply_all
 from tests.backends import postgresql
 from tests.backends.postgresql.test_pipeline import started
-from tests.state_machine.log import SESSION, apply_all
 from tests.waiting import wait_until
 
 SHOWN = "SELECT (SELECT count(*) FROM worded), applied_index FROM raftlog_appliedindex"

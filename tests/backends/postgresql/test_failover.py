@@ -11,9 +11,9 @@ from django.test import Client, override_settings
 from django.urls import path
 
 from raftlog import retry_on_conflict
-from raftlog.backends.postgresql.locks.gate import Gate
-from raftlog.client.exceptions import PrimaryLost
-from raftlog.state_machine.transactions.write_set import Abort
+from raftlog.apply.transactions.write_set import Abort
+from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.exceptions.database import PrimaryLost
 from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running, connect
 from tests.postgresql_server import PostgresqlServer

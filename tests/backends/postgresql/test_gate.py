@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.locks.gate import Gate, table_of
-from raftlog.client.exceptions import PrimaryLost
+from raftlog.backends.postgresql.primary.gate import Gate, table_of
+from raftlog.exceptions.database import PrimaryLost
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 
 WRITE = "INSERT INTO plain VALUES ('a')"

@@ -7,7 +7,7 @@ from django.core.management import call_command
 from django.db import DatabaseError, IntegrityError, models, transaction
 
 from raftlog.backends.postgresql.capture.row_text import fields, record
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import Database, connect
 
 ALIAS = "replicated"

@@ -8,11 +8,11 @@ from contextlib import closing, contextmanager, suppress
 import pytest
 from django.db import Error, transaction
 
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.write_set import Abort, decode_write_set
 from raftlog.backends.postgresql import interruption
-from raftlog.backends.postgresql.locks.gate import Gate
-from raftlog.client.exceptions import TransactionNotProposed
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import Abort, decode_write_set
+from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.exceptions.database import TransactionNotProposed
 from tests.backends.postgresql import SCHEMA, Cluster, Host
 from tests.waiting import wait_until
 

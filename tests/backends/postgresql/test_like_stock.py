@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from django.db import DatabaseError
 
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import Cluster, connect, settings
 
 TABLES = "CREATE TABLE note (id serial PRIMARY KEY)"

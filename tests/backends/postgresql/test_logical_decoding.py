@@ -11,9 +11,9 @@ from contextlib import ExitStack, closing, suppress
 import pytest
 from django.db import IntegrityError, transaction
 
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE
 from tests.backends.postgresql import Replica, Running, connect, contents
 from tests.backends.postgresql.logical_decoding import Change, Decoder
 from tests.postgresql_server import PostgresqlServer

@@ -6,10 +6,10 @@ import psycopg
 import pytest
 from django.db import transaction
 
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.backends.postgresql.apply.applier import ABORTED
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions, rewritten
-from raftlog.client.exceptions import NotReplicable, TransactionConflict
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.postgresql import Cluster, connect, settings
 from tests.backends.postgresql.test_sequences import outcome
 

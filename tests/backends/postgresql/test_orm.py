@@ -7,8 +7,8 @@ from decimal import Decimal
 import pytest
 from django.db import DataError, IntegrityError, OperationalError, ProgrammingError, models, transaction
 
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.write_set import decode_write_set
 from tests.backends.postgresql import Cluster
 
 TABLES = """

@@ -8,16 +8,9 @@ import msgspec
 import pytest
 from django.db import connection
 
-from raftlog.backends.postgresql.capture.net_changes import OLD_ROW_BYTES, NetStepBuilder
-from raftlog.backends.postgresql.locks import unblocker
-from raftlog.client.node_log import log_replaced
-from raftlog.client.transaction_log import InlineLog
-from raftlog.consensus.entries import TRANSACTION, client_payload
-from raftlog.runtime.ports import APPLIED
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.port import Mode
-from raftlog.state_machine.transactions.certify import decode_apply_result
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.port import Mode
+from raftlog.apply.transactions.certify import decode_apply_result
+from raftlog.apply.transactions.write_set import (
     DELETE,
     FORMAT,
     INSERT,
@@ -27,9 +20,16 @@ from raftlog.state_machine.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
+from raftlog.backends.postgresql.apply import unblocker
+from raftlog.backends.postgresql.capture.net_changes import OLD_ROW_BYTES, NetStepBuilder
+from raftlog.client.node_log import log_replaced
+from raftlog.client.transaction_log import InlineLog
+from raftlog.raft.consensus.entries import TRANSACTION, client_payload
+from raftlog.raft.server.ports import APPLIED
+from tests.apply.conftest import default_database
+from tests.apply.log import SESSION, apply_all, opened
+from tests.apply.machines import new_machine
 from tests.backends import postgresql
-from tests.state_machine.conftest import default_database
-from tests.state_machine.log import SESSION, apply_all, opened
 from tests.waiting import wait_until
 
 PARENT, CHILD = range(2)
@@ -67,7 +67,7 @@ def started(**options):
         log_replaced("default", InlineLog()),
         default_database(database),
         postgresql.connect(database) as other,
-        closing(DatabaseStateMachine()) as machine,
+        closing(new_machine()) as machine,
     ):
         yield Node(machine, other)
 

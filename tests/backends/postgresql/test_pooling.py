@@ -9,13 +9,13 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog import checks
-from raftlog.client.exceptions import NotReplicable
+from raftlog.apply.applying import applying
 from raftlog.client.node_log import log_for
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.database import NotReplicable
 from raftlog.management.raft.check import FAILED, OK, postgresql_rows
-from raftlog.state_machine.commands.context import applying
 from tests import services
 from tests.backends.postgresql import Database, Running, connect
 from tests.waiting import wait_until

@@ -6,16 +6,16 @@ import sys
 from contextlib import closing, contextmanager
 
 import pytest
-from django.db import ProgrammingError
+from django.db import ProgrammingError, connections
 from django.test.utils import isolate_apps
 
-from raftlog.backup import empty
+from raftlog.apply.administration import administration_of
+from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.client.transaction_log import InlineLog
 from raftlog.snapshots import make as snapshots
-from raftlog.state_machine.metadata.tables import ensure_tables
 from tests import services
 from tests.backends import postgresql
-from tests.snapshots.test_postgresql import ALIAS, snapshot_of
+from tests.backends.postgresql.test_snapshot import ALIAS, snapshot_of
 
 pytestmark = pytest.mark.long("versions")  # the newest server has PostGIS
 
@@ -110,7 +110,7 @@ def test_a_database_that_is_emptied_for_a_repair_loses_the_rows_that_the_log_wil
     settings = postgresql.settings(0, "CREATE EXTENSION postgis")
     with running(settings)[0] as database, postgresql.connect(settings) as raw:
         database.run(OWN_SYSTEM)
-        empty._drop_everything(ALIAS, tmp_path / "dump")
+        administration_of(connections[ALIAS]).move_aside(tmp_path / "raft", "test")
         assert raw.execute("SELECT srid FROM spatial_ref_sys WHERE srid IN (4326, 990000)").fetchall() == [(4326,)]
 
 

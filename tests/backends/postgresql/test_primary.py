@@ -8,17 +8,17 @@ import psycopg
 import pytest
 from django.db import OperationalError, connections, transaction
 
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.write_set import Abort, decode_write_set
 from raftlog.backends.postgresql.capture import settings
-from raftlog.backends.postgresql.locks import gate
-from raftlog.client.exceptions import (
+from raftlog.backends.postgresql.primary import gate
+from raftlog.exceptions.database import (
     NotReplicable,
     TransactionConflict,
     TransactionNotProposed,
     TransactionOutcomeUnknown,
 )
-from raftlog.fingerprints.scan import Scanner
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import Abort, decode_write_set
+from raftlog.operations.divergence.scan import Scanner
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 from tests.waiting import wait_until
 

@@ -4,9 +4,9 @@ import pytest
 
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.reading import TableReader
-from raftlog.fingerprints import differences as divergence
-from raftlog.fingerprints import digest
-from raftlog.fingerprints.differences import ANSWERS, asking, remainders, row_differences
+from raftlog.operations.divergence import differences as divergence
+from raftlog.operations.divergence import digest
+from raftlog.operations.divergence.differences import ANSWERS, asking, remainders, row_differences
 from tests.backends.postgresql import SCHEMA, connect, settings
 
 ROWS = """

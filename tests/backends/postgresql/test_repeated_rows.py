@@ -10,16 +10,16 @@ import pytest
 from django.db import models, transaction
 from django.test.utils import isolate_apps
 
-from raftlog.backends import large_statements
+from raftlog.apply.port import Mode, RetryBatch
+from raftlog.apply.transactions import step_builder
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.write_set import decode_write_set
+from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.reading import TableReader
 from raftlog.backends.postgresql.schema.table_schema import Schema
-from raftlog.client.changes import names_in_feed
-from raftlog.fingerprints.differences import COMPUTED
-from raftlog.state_machine import check_constraints
-from raftlog.state_machine.port import Mode, RetryBatch
-from raftlog.state_machine.transactions import step_builder
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.feed.changes import names_in_feed
+from raftlog.operations.divergence.differences import COMPUTED
+from raftlog.sql import large_statements
 from tests.backends import postgresql
 
 # True on the primary, whose database is number 0. It stands for a condition that reads the clock.

@@ -8,17 +8,16 @@ import pytest
 from django.db import DatabaseError, transaction
 from msgspec.structs import replace
 
-from raftlog.backends import large_statements
+from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.apply import confinement
 from raftlog.backends.postgresql.reading import TableReader
-from raftlog.backends.postgresql.schema import roles
+from raftlog.backends.postgresql.schema import role_survey, roles
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.schema.ownership import assign_own_objects
-from raftlog.client.exceptions import NotReplicable
 from raftlog.exceptions import NodeUnavailable
-from raftlog.fingerprints.differences import remainders
-from raftlog.node import role_survey
-from raftlog.state_machine.transactions.write_set import Statement
+from raftlog.exceptions.database import NotReplicable
+from raftlog.operations.divergence.differences import remainders
+from raftlog.sql import large_statements
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_roles
 

@@ -7,9 +7,9 @@ from django.db import InternalError, OperationalError, transaction
 from psycopg.types import TypeInfo
 from psycopg.types.hstore import register_hstore
 
+from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, Cluster
 from tests.waiting import wait_until
 

@@ -9,8 +9,8 @@ from django.db import OperationalError, connections, transaction
 from django.db.backends.signals import connection_created
 from psycopg import sql as composition
 
-from raftlog.backends.postgresql.locks import gate
-from raftlog.client.exceptions import ReadNotConfirmed, TransactionConflict
+from raftlog.backends.postgresql.primary import gate
+from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running
 from tests.waiting import wait_until

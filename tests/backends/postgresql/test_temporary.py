@@ -5,8 +5,8 @@ from contextlib import closing
 import pytest
 from django.db import transaction
 
-from raftlog.backends import large_statements
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql import large_statements
 from tests.backends.postgresql import SCHEMA, Cluster, connect, settings
 
 WRITE = "INSERT INTO plain (a) VALUES ('permanent')"

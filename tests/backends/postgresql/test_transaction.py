@@ -7,9 +7,9 @@ import psycopg
 import pytest
 from django.db import DatabaseError, IntegrityError, OperationalError, models, transaction
 
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.client.retry import retry_on_conflict
-from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 from tests.backends.test_transaction import Thing, things

@@ -9,8 +9,8 @@ from unittest.mock import MagicMock
 import psycopg
 import pytest
 
-from raftlog.backends.postgresql.locks import unblocker as unblocking
-from raftlog.backends.postgresql.locks.unblocker import BLOCKING_TIMEOUT, Unblocker
+from raftlog.backends.postgresql.apply import unblocker as unblocking
+from raftlog.backends.postgresql.apply.unblocker import BLOCKING_TIMEOUT, Unblocker
 from tests.backends import postgresql
 from tests.waiting import wait_until
 
@@ -42,7 +42,7 @@ def test_a_role_that_may_not_cancel_tries_again(caplog):
 def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_long(monkeypatch):
     connection, now = MagicMock(), [0.0]
     connection.execute.return_value.fetchall.return_value = [(7, "shop", "idle in transaction", None)]
-    monkeypatch.setattr("raftlog.runtime.clock.monotonic", lambda: now[0])
+    monkeypatch.setattr("raftlog.utils.clock.monotonic", lambda: now[0])
     unblocker = Unblocker(connection)
 
     def pauses():

@@ -9,10 +9,10 @@ from django.db import IntegrityError, models, transaction
 from django.db.models import F
 from django.db.models.functions import Now
 
+from raftlog.apply.transactions.write_set import UPDATE, Addition, decode_write_set
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import NotReplicable, TransactionConflict
-from raftlog.state_machine.sqlite.config import can_switch_triggers_off
-from raftlog.state_machine.transactions.write_set import UPDATE, Addition, decode_write_set
+from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.cluster import Cluster
 from tests.backends.sqlite3.test_fast_insert import assert_whole
 from tests.backends.sqlite3.test_pause import be_paused, elsewhere

@@ -5,10 +5,10 @@ import sqlite3
 import pytest
 from django.db import IntegrityError, transaction
 
+from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.sqlite.config import can_switch_triggers_off
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import ALIAS, contents
 
 CAN_SWITCH = can_switch_triggers_off()

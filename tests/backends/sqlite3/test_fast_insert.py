@@ -13,12 +13,12 @@ from django.test.utils import CaptureQueriesContext
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftlog.apply.transactions.fingerprint import EMPTY
+from raftlog.apply.transactions.write_set import FAST_PATH, decode_write_set, is_same
 from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.capture.fast_insert import Uncertain, stored
-from raftlog.state_machine.sqlite.config import can_switch_triggers_off
-from raftlog.state_machine.sqlite.schema import affinity
-from raftlog.state_machine.transactions.fingerprint import EMPTY
-from raftlog.state_machine.transactions.write_set import FAST_PATH, decode_write_set, is_same
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.schema.table_schema import affinity
 from tests.backends.cluster import Cluster
 
 TYPES = (

@@ -9,14 +9,14 @@ from django.db import OperationalError, connections, transaction
 
 from raftlog import checks, exceptions
 from raftlog.client import propose
-from raftlog.client.exceptions import DatabaseMissing, DatabaseReplaced
 from raftlog.client.node_log import NodeLog, use_log
 from raftlog.exceptions import NodeUnavailable
-from raftlog.state_machine.apply import DatabaseStateMachine
+from raftlog.exceptions.database import DatabaseMissing, DatabaseReplaced
+from tests.apply.conftest import default_database
+from tests.apply.log import batch, configuration
+from tests.apply.machines import new_machine
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
-from tests.state_machine.conftest import default_database
-from tests.state_machine.log import batch, configuration
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def unmade(path, django_db_blocker):
 
 @pytest.fixture
 def machine(unmade):
-    machine = DatabaseStateMachine("default")
+    machine = new_machine("default")
     yield machine
     machine.close()
 

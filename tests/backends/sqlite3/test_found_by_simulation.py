@@ -12,7 +12,7 @@ import pytest
 from django.db import models, transaction
 
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.client.exceptions import TransactionConflict, UniqueConflict
+from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, end_with
 

@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 from django.db import IntegrityError, OperationalError, transaction
 
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
 
 ALIAS = "replicated"
 

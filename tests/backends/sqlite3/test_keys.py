@@ -9,9 +9,9 @@ import pytest
 from django.db import transaction
 
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.retry import retry_on_conflict
-from raftlog.coordinator.messages import AllocatedKeys
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.raft.coordinator.messages import AllocatedKeys
 from tests.backends.sqlite3.test_fast_insert import Leaf, Sort
 from tests.backends.test_transaction import Thing, cluster, things
 

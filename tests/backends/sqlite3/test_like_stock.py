@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from django.db import IntegrityError
 
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import contents
 
 DEFERRED = "DEFERRABLE INITIALLY DEFERRED"

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 
 import pytest
 
+from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions import WriteLockLost
-from raftlog.state_machine.transactions.write_set import decode_write_set
 from tests.backends.cluster import Cluster
 
 

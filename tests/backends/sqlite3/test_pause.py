@@ -9,14 +9,14 @@ from math import inf
 import pytest
 from django.db import IntegrityError, transaction
 
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.locks.hold_limit import IDLE_LIMIT
 from raftlog.backends.sqlite3.locks.write_lock import watchdog
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
 from raftlog.client.retry import retry_on_conflict
-from raftlog.runtime import clock
-from raftlog.state_machine.sqlite.config import can_switch_triggers_off
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.utils import clock
 from tests.backends.test_transaction import cluster, things
 from tests.waiting import wait_until
 

@@ -6,7 +6,7 @@ import pytest
 from django.db import transaction
 from django.db.backends.signals import connection_created
 
-from raftlog.client.exceptions import NotReplicable
+from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import ALIAS
 
 SETTINGS = """

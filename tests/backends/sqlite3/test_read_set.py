@@ -10,12 +10,12 @@ from django.contrib.auth.models import Group, Permission, User
 from django.contrib.contenttypes.models import ContentType
 from django.db import transaction
 
+from raftlog.apply.transactions.table_schema import MANY_VALUES
+from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.sql.statements import describe
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
-from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES
-from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
+from raftlog.exceptions.database import TransactionConflict
 from tests.backends.cluster import Cluster
 
 TABLES = (

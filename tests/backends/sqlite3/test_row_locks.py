@@ -9,13 +9,13 @@ from django.db import transaction
 from django.db.models import F
 
 from raftlog import retry_on_conflict
+from raftlog.apply.transactions.row_ids import ids_of
 from raftlog.client import contention
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
-from raftlog.state_machine.transactions.row_ids import ids_of
+from raftlog.exceptions.database import TransactionConflict
+from tests.apply.warehouse.models import Item
 from tests.backends.sqlite3.test_pause import elsewhere
 from tests.backends.test_transaction import cluster, things
-from tests.state_machine.warehouse.models import Item
 from tests.waiting import wait_until
 
 __all__ = ["cluster"]  # the fixture
@@ -182,8 +182,8 @@ def test_a_transaction_continues_without_a_lock_that_it_cannot_get(scene):
 
 
 def test_on_real_nodes_others_commit_while_a_retry_is_open_and_its_rival_waits(raft_cluster, monkeypatch):
-    monkeypatch.setattr("raftlog.coordinator.lock_table.ROW_LOCK_LIMIT", 600.0)
-    monkeypatch.setattr("raftlog.coordinator.claims.LEASE", 600.0)
+    monkeypatch.setattr("raftlog.raft.coordinator.lock_table.ROW_LOCK_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.raft.coordinator.claims.LEASE", 600.0)
     nodes = raft_cluster(nodes=3)
     hot, cold = Item.objects.create(name="hot").pk, Item.objects.create(name="cold").pk
     seen, has_read, may_commit = [], threading.Semaphore(0), threading.Semaphore(0)

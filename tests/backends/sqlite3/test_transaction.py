@@ -10,9 +10,9 @@ from contextlib import contextmanager
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.client.exceptions import TransactionConflict, UniqueConflict
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.write_set import decode_write_set
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.write_set import decode_write_set
+from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
 ALIAS = "replicated"
 UPDATE_BY_ID = 'UPDATE "parent" SET "rank" = %s WHERE "parent"."id" = %s'
@@ -245,7 +245,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         def commit(self, write_set, body, applier, lock):
             return self.apply_result
 
-    from raftlog.state_machine.transactions.certify import ApplyResult
+    from raftlog.apply.transactions.certify import ApplyResult
 
     before = database.run("SELECT * FROM parent")
     for kind, expected in (
@@ -281,7 +281,7 @@ def test_a_single_statement_is_run_again_until_it_fits(database):
                 database.log.commit(other, encode_write_set(other), applier, None)
             return database.log.commit(write_set, body, applier, lock)
 
-    from raftlog.state_machine.transactions.write_set import decode_write_set, encode_write_set
+    from raftlog.apply.transactions.write_set import decode_write_set, encode_write_set
 
     database.local_transaction.log = Interloper()
     database.run('UPDATE "parent" SET "rank" = ("parent"."rank" + %s) WHERE "parent"."id" = %s', 1, 1)

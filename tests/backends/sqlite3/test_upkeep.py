@@ -6,9 +6,9 @@ from contextlib import closing, suppress
 import pytest
 from django.db import OperationalError, transaction
 
+from raftlog.backends.sqlite3 import snapshot as snapshots
 from raftlog.backends.sqlite3 import upkeep
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
-from raftlog.snapshots import sqlite as snapshots
 from tests.backends.conftest import ALIAS
 
 NUMBERS = "WITH RECURSIVE s(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM s WHERE n < {}) SELECT"

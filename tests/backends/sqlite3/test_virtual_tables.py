@@ -9,14 +9,14 @@ from contextlib import closing, nullcontext, suppress
 import pytest
 from django.db import IntegrityError, OperationalError, transaction
 
+from raftlog.apply.metadata.tables import ensure_tables
+from raftlog.backends.sqlite3 import snapshot as snapshots
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.sql import authorizer
 from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import NotReplicable, TransactionConflict
-from raftlog.fingerprints.digest import Digest, PinnedReader
-from raftlog.snapshots import sqlite as snapshots
-from raftlog.state_machine.metadata.tables import ensure_tables
-from raftlog.state_machine.sqlite.schema import Schema
+from raftlog.exceptions.database import NotReplicable, TransactionConflict
+from raftlog.operations.divergence.digest import Digest, PinnedReader
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import contents, end_with
 from tests.seeds import seeds

@@ -17,7 +17,7 @@ from django.db import transaction
 
 from raftlog.backends.sqlite3.locks import write_lock
 from raftlog.backends.sqlite3.locks.write_lock import Watchdog, WriteLock
-from raftlog.client.exceptions import DatabaseLocked
+from raftlog.exceptions.database import DatabaseLocked
 from tests.waiting import wait_until
 
 ALIAS = "replicated"

@@ -7,8 +7,8 @@ import pytest
 from django.db import transaction
 
 from raftlog.client.effects import Effects
-from raftlog.client.exceptions import TransactionConflict
-from raftlog.runtime.lease_page import Lease
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.raft.server.lease_page import Lease
 from tests.backends.cluster import Cluster
 
 RESTORE = "UPDATE t SET v = 'old' WHERE id = 1"

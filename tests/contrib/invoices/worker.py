@@ -9,7 +9,7 @@ import sys
 
 import django
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 WAIT_TIMEOUT = 60  # seconds
 

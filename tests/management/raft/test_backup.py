@@ -6,16 +6,16 @@ import json
 import pytest
 from django.core.management import CommandError, call_command
 
-from raftlog.backup.store import piece_name
 from raftlog.conf import load_settings
-from raftlog.consensus.configuration import Configuration, Server
-from raftlog.consensus.log_base import LogBase
 from raftlog.management.raft import backup
-from raftlog.state_machine.apply import DatabaseStateMachine
-from tests.backup.test_private import mode_of, no_umask
-from tests.state_machine.conftest import sqlite_database
-from tests.state_machine.log import CLUSTER, START, apply_all, opened
-from tests.state_machine.warehouse.commands import add_item
+from raftlog.operations.backup.store import piece_name
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.log_base import LogBase
+from tests.apply.conftest import sqlite_database
+from tests.apply.log import CLUSTER, START, apply_all, opened
+from tests.apply.machines import new_machine
+from tests.apply.warehouse.commands import add_item
+from tests.operations.backup.test_private import mode_of, no_umask
 
 
 def raft(*arguments):
@@ -34,7 +34,7 @@ def applied(tmp_path, django_db_blocker, monkeypatch):
 
     monkeypatch.setattr(backup, "describe_here", lambda settings: describe)
     with django_db_blocker.unblock(), sqlite_database(tmp_path):
-        machine = DatabaseStateMachine("default")
+        machine = new_machine("default")
         writer = opened()
         writer.add(add_item, name="screw")
         apply_all(machine, writer.payloads)

@@ -10,12 +10,12 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 from django.utils import timezone
 
-from raftlog.cluster import read_log
-from raftlog.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
+from raftlog.commands import codec
 from raftlog.management.raft.log import parse_time
-from raftlog.runtime import clock
-from raftlog.state_machine.commands import codec
-from raftlog.storage import open_storage
+from raftlog.operations.inspection import read_log
+from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
+from raftlog.raft.log import open_storage
+from raftlog.utils import clock
 
 SECOND = 1_000_000
 START = 1_767_225_600 * SECOND  # 2026-01-01
@@ -52,7 +52,7 @@ def directory(tmp_path):
 
 @pytest.fixture(autouse=True)
 def settings(tmp_path):
-    options = {"NODE_ID": "a", "DATA_DIR": str(tmp_path / "raft"), "STATE_MACHINE": "log"}
+    options = {"NODE_ID": "a", "DATA_DIR": str(tmp_path / "raft")}
     with override_settings(RAFTLOG=options | {"SECRET_KEYS": ["k" * 32]}):
         yield
 

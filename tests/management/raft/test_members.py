@@ -6,9 +6,9 @@ from unittest import mock
 import pytest
 from django.core.management import CommandError, call_command
 
-from raftlog.cluster.report import MemberStatus, NodeStatus
-from raftlog.consensus.configuration import Configuration, Server
 from raftlog.management.raft import members
+from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.raft.consensus.configuration import Configuration, Server
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 from django.core.management.base import CommandError
 
-from raftlog.cluster.report import NodeStatus
 from raftlog.management.raft import drain, transfer
+from raftlog.operations.status.report import NodeStatus
 
 
 def primary(node_id):

@@ -9,16 +9,16 @@ from django.core.management import CommandError
 from django.db import connections
 
 from raftlog import conf
-from raftlog.backup import elsewhere
-from raftlog.backup.store import BackupError
-from raftlog.cluster.report import NodeStatus
-from raftlog.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.management.raft import repair as module
 from raftlog.management.raft.repair import repair_database
-from raftlog.storage import open_storage
+from raftlog.operations.backup import elsewhere
+from raftlog.operations.backup.store import BackupError
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.log import open_storage
 
 MEMBERS = {name: f"ws://127.0.0.1:{1001 + number}" for number, name in enumerate("abc")}
 HEALTHY = {"healthy": True, "problems": []}

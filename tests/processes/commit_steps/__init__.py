@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 # The application waits at the first two. The primary's node waits at the others, when the entry is committed.
 STEPS = BEFORE_PREPARE, BEFORE_PROPOSAL, AFTER_PROPOSAL, AFTER_COMMIT_PREPARED = (

@@ -2,7 +2,7 @@
 
 from django.apps import AppConfig
 
-from raftlog.backends.postgresql.locks.gate import Gate
+from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.transaction import Transaction
 from raftlog.client.node_log import NodeLog
 from raftlog.conf import load_settings

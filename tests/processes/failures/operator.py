@@ -10,15 +10,15 @@ import subprocess
 from typing import Any
 
 from raftlog.client.session import ClientSession
-from raftlog.cluster.ask import fetch_status
-from raftlog.cluster.conditions import STOP
-from raftlog.cluster.report import ClusterReport
-from raftlog.cluster.status import collect
+from raftlog.commands import codec
 from raftlog.management.output import Output
 from raftlog.management.raft.status import show
-from raftlog.runtime import clock
-from raftlog.runtime.ports import APPLIED
-from raftlog.state_machine.commands import codec
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.status.conditions import STOP
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.status import collect
+from raftlog.raft.server.ports import APPLIED
+from raftlog.utils import clock
 from tests.hosts import Host, HostCluster
 from tests.processes.failures.table import Failure, pattern
 from tests.torture.writer import rows

@@ -8,7 +8,7 @@ from pathlib import Path
 from django.apps import AppConfig
 from django.db.backends.signals import connection_created
 
-from raftlog.state_machine import held
+from raftlog.apply import held
 from tests.processes.gate import REJECTS, WAITS
 
 

@@ -15,8 +15,8 @@ from django.db import OperationalError, connection, transaction
 from django.db.models import F
 
 from raftlog import retry_on_conflict
-from raftlog.runtime import clock
-from raftlog.state_machine.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.utils import clock
 
 
 class Load:

@@ -11,7 +11,7 @@ import threading
 import django
 
 from raftlog.exceptions import NotProposed, OutcomeUnknown
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 TIMEOUT = 30.0  # seconds
 PACE = 0.25  # seconds between two writes of a thread: the nodes need the processors to start

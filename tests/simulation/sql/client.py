@@ -11,10 +11,10 @@ from django.db import connections
 from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects
 from raftlog.client.propose import EntryProposal
-from raftlog.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
+from raftlog.commands import codec
 from raftlog.exceptions import NotProposed
-from raftlog.runtime.ports import APPLIED, FAILED, UNKNOWN
-from raftlog.state_machine.commands import codec
+from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
+from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN
 from tests.simulation.sql import steps
 from tests.simulation.sql.attempt import Attempt, Ending
 from tests.simulation.sql.process import Process

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.client.command import Command
-from raftlog.state_machine.commands.context import CommandContext
-from raftlog.state_machine.commands.registry import Registry
+from raftlog.commands.context import CommandContext
+from raftlog.commands.decorator import Command
+from raftlog.commands.registry import Registry
 
 
 class Database:

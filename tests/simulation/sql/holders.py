@@ -27,10 +27,11 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
-from raftlog.consensus.raft import Raft
-from raftlog.coordinator.coordinator import Coordinator
-from raftlog.coordinator.messages import (
+from raftlog.apply.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.coordinator.coordinator import Coordinator
+from raftlog.raft.coordinator.messages import (
     Callbacks,
     ClaimAnswer,
     ClaimStatus,
@@ -38,7 +39,6 @@ from raftlog.coordinator.messages import (
     CoordinatorResponse,
     WriteLockClaim,
 )
-from raftlog.state_machine.transactions.certify import ApplyStatus, decode_apply_result
 from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation
 

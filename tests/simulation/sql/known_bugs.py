@@ -30,8 +30,8 @@ def _certification_skipped() -> list[Patch]:
 @mutation("result-depends-on-batch", "entries are certified by what had changed when their batch began", workload="sql")
 def _result_depends_on_batch() -> list[Patch]:
     configure_django()
+    from raftlog.apply import state_machine
     from raftlog.backends.sqlite3.apply.entry import TransactionEntry
-    from raftlog.state_machine import apply
 
     # Of the connection's batch under way: positions at its begin.
     begins: dict[int, Any] = {}
@@ -46,11 +46,11 @@ def _result_depends_on_batch() -> list[Patch]:
             original_certify(self)
 
     original_transact, original_certify = (
-        apply.DatabaseStateMachine._transact,
+        state_machine.DatabaseStateMachine._transact,
         TransactionEntry.certify,
     )
     return [
-        (apply.DatabaseStateMachine, "_transact", transact),
+        (state_machine.DatabaseStateMachine, "_transact", transact),
         (TransactionEntry, "certify", certify),
     ]
 
@@ -86,9 +86,9 @@ def _applied_index_apart() -> list[Patch]:
     configure_django()
     from django.db import transaction
 
-    from raftlog.state_machine import apply
-    from raftlog.state_machine import batch as run
-    from raftlog.state_machine.metadata import applied as apply_metadata
+    from raftlog.apply import batch as run
+    from raftlog.apply import state_machine
+    from raftlog.apply.metadata import applied as apply_metadata
 
     held: list[tuple[Any, ...]] = []
 
@@ -98,9 +98,9 @@ def _applied_index_apart() -> list[Patch]:
             write_applied(cursor, *held.pop())
         return done
 
-    original, write_applied = apply.DatabaseStateMachine._transact, apply_metadata.write_applied
+    original, write_applied = state_machine.DatabaseStateMachine._transact, apply_metadata.write_applied
     return [
-        (apply.DatabaseStateMachine, "_transact", transact),
+        (state_machine.DatabaseStateMachine, "_transact", transact),
         (run, "write_applied", lambda cursor, *arguments: held.append(arguments)),
     ]
 
@@ -110,8 +110,7 @@ def _key_recorded_apart() -> list[Patch]:
     configure_django()
     from django.db import transaction
 
-    from raftlog.state_machine import apply
-    from raftlog.state_machine.commands import idempotency
+    from raftlog.commands import idempotency
 
     pending: list[tuple[Any, ...]] = []
 
@@ -123,9 +122,11 @@ def _key_recorded_apart() -> list[Patch]:
                 record(*each)
         return done
 
-    original, record = apply.DatabaseStateMachine._transact, idempotency.record_command
+    from raftlog.apply import state_machine
+
+    original, record = state_machine.DatabaseStateMachine._transact, idempotency.record_command
     return [
-        (apply.DatabaseStateMachine, "_transact", transact),
+        (state_machine.DatabaseStateMachine, "_transact", transact),
         (idempotency, "record_command", lambda *arguments: pending.append(arguments)),
     ]
 
@@ -135,9 +136,8 @@ def _key_recorded_apart() -> list[Patch]:
 )
 def _key_not_looked_up() -> list[Patch]:
     configure_django()
-    from raftlog.client import idempotent
-    from raftlog.state_machine.commands import idempotency
-    from raftlog.state_machine.metadata.tables import IdempotencyKey
+    from raftlog.apply.metadata.tables import IdempotencyKey
+    from raftlog.commands import idempotency, idempotent
 
     def close(self: Any) -> None:
         IdempotencyKey.objects.using(self._alias).filter(pk=idempotency.row_id(self.scope, self.key)).delete()

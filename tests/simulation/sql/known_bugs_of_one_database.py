@@ -5,11 +5,11 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from raftlog.consensus.entries import SCHEMA, TRANSACTION
-from raftlog.coordinator import claims, lock_table, reads
-from raftlog.coordinator.coordinator import Coordinator
-from raftlog.coordinator.keys import Sequences
-from raftlog.coordinator.messages import WriteLockClaim
+from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
+from raftlog.raft.coordinator import claims, lock_table, reads
+from raftlog.raft.coordinator.coordinator import Coordinator
+from raftlog.raft.coordinator.keys import Sequences
+from raftlog.raft.coordinator.messages import WriteLockClaim
 from tests.simulation.mutation import Patch, mutation, patched
 from tests.simulation.workload import configure_django
 
@@ -19,7 +19,7 @@ from tests.simulation.workload import configure_django
 @mutation("loop-reads-unconfirmed", "a query does not wait for its host's database", workload="sql")
 def _loop_reads_unconfirmed() -> list[Patch]:
     configure_django()
-    from raftlog.backends import freshness
+    from raftlog.client import freshness
 
     return [(freshness, "wait", lambda log: None)]
 

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from typing import Any
 
 from raftlog.client.node_log import NodeLog
-from raftlog.runtime.lease_page import Lease
+from raftlog.raft.server.lease_page import Lease
 from tests.simulation.sql.process import Process, current
 
 

@@ -11,11 +11,12 @@ import msgspec
 from django.db import connections
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.consensus.entries import EntryBatch
-from raftlog.runtime.ports import Outcome
-from raftlog.state_machine.apply import DatabaseStateMachine
-from raftlog.state_machine.batch import entries as entries_of
-from raftlog.state_machine.transactions.table_schema import NODE_LOCAL_TABLES
+from raftlog.apply.batch import entries as entries_of
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
+from raftlog.commands.runner import Runner
+from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.server.ports import Outcome
 from tests.simulation.sql import commands
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class SqlMachine:
         return self._host.write_lock.when_free(action)
 
     def start(self) -> None:
-        self._inner = ImpatientStateMachine(self._host.alias, commands=commands.REGISTRY)
+        self._inner = ImpatientStateMachine(self._host.alias, Runner(commands.REGISTRY))
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         assert self._inner is not None

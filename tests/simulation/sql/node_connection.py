@@ -7,15 +7,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.client.session import NO_ANSWER
-from raftlog.consensus.entries import KEY
-from raftlog.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.coordinator.reads import ReadDone
 from raftlog.exceptions import NodeUnavailable
-from raftlog.runtime.consensus_state import ConsensusState
-from raftlog.runtime.lease_page import Lease, LeasePage
-from raftlog.runtime.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
-from raftlog.state_machine.metadata.sessions import SESSION_TTL
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
+from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.lease_page import Lease, LeasePage
+from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
 from tests.simulation.safety import Violation
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from raftlog.client import contention, propose, read_rounds, session
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.simulation.mutation import patched
 from tests.simulation.sql.node_connection import NodeConnection
 from tests.simulation.sql.worker import Worker, here

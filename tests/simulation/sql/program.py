@@ -11,7 +11,10 @@ from django.apps.registry import Apps
 from django.db import IntegrityError, OperationalError, connections, models, transaction
 
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import (
+from raftlog.commands import codec
+from raftlog.commands.idempotency import row_id
+from raftlog.commands.idempotent import once
+from raftlog.exceptions.database import (
     DatabaseLocked,
     ReadNotConfirmed,
     TransactionConflict,
@@ -19,9 +22,6 @@ from raftlog.client.exceptions import (
     TransactionOutcomeUnknown,
     WriteLockLost,
 )
-from raftlog.client.idempotent import once
-from raftlog.state_machine.commands import codec
-from raftlog.state_machine.commands.idempotency import row_id
 from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt, Call, Ending
 

@@ -14,15 +14,16 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 from django.db import connections
 
+from raftlog.apply.batch import Entry
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, decode_apply_result
+from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
-from raftlog.consensus.entries import CLIENT_KINDS, COMMAND, KEY, OPEN_SESSION, TRANSACTION, EntryBatch, Run
-from raftlog.runtime.ports import APPLIED, Outcome
-from raftlog.state_machine.batch import Entry
-from raftlog.state_machine.commands.context import CommandContext
-from raftlog.state_machine.commands.idempotency import row_id
-from raftlog.state_machine.commands.idempotency_key import IdempotencyName
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus, decode_apply_result
-from raftlog.state_machine.transactions.table_schema import is_replicated
+from raftlog.commands.context import CommandContext
+from raftlog.commands.idempotency import row_id
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.runner import Runner
+from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, KEY, OPEN_SESSION, TRANSACTION, EntryBatch, Run
+from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
 from tests.simulation.sql.attempt import Attempt, Call, Ending
@@ -51,7 +52,7 @@ def _apply_one_by_one(workload: SqlWorkload, log: list[Entry], end: dict[str, An
     write_locks[ALIAS] = HostWriteLock(workload.simulation.after)
     declare(ALIAS, ":memory:")
     try:
-        machine = ImpatientStateMachine(ALIAS, commands=commands.REGISTRY)
+        machine = ImpatientStateMachine(ALIAS, Runner(commands.REGISTRY))
         commands.database.execute = executor(ALIAS)
         for entry in log:
             batch = EntryBatch(entry.index, [Run(1, entry.term, entry.log_time)], [entry.payload])

@@ -30,11 +30,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from raftlog.apply.batch import Entry
+from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.backends.sqlite3.locks import pause
-from raftlog.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
-from raftlog.runtime.ports import APPLIED, Outcome
-from raftlog.state_machine.batch import Entry
-from raftlog.state_machine.transactions.changed_tables import marks_of_transaction
+from raftlog.raft.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
+from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.checkers.history import History
 from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation

@@ -9,7 +9,7 @@ from math import inf
 from typing import Final
 
 from raftlog.backends.sqlite3.locks import hold_limit
-from raftlog.runtime import clock
+from raftlog.utils import clock
 from tests.simulation.sql.process import current
 
 WATCHED_EVERY: Final = 0.25  # seconds; the real watchdog looks more often, which would use up a run's events

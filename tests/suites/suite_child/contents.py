@@ -8,8 +8,8 @@ from typing import Any
 
 from django.db.backends.sqlite3._functions import register
 
+from raftlog.backends.sqlite3.schema.virtual_tables import NONE, read_virtual_tables
 from raftlog.backends.sqlite3.virtual_contents import answers
-from raftlog.state_machine.sqlite.virtual_tables import NONE, read_virtual_tables
 
 # The tables of the change feed, which differ from node to node.
 NODE_LOCAL = ("raftlog_change", "raftlog_changefeed")

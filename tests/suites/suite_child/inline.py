@@ -7,10 +7,10 @@ import sqlite3
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
+from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.state_machine.transactions.write_set import decode_write_set
 from suite_child import environment
 from suite_child.contents import SqliteContents, different
 

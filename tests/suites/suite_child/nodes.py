@@ -16,10 +16,10 @@ from raftlog.client.node_log import NodeLog, use_log
 from raftlog.conf import load_settings
 from raftlog.node.local_proposer import local_proposer
 from raftlog.node.node import Node
-from raftlog.runtime import clock
-from raftlog.runtime.ports import Proposer
+from raftlog.raft.server.ports import Proposer
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.processes import ProcessCluster
+from raftlog.utils import clock
 from suite_child.contents import different
 from suite_child.environment import DIRECTORY, NODES, RAFTLOG, VENDOR, look_at, node_database, node_directory
 from suite_child.postgresql import drop_databases, make_databases

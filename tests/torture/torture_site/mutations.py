@@ -12,8 +12,8 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
-from raftlog.consensus import read_leases
-from raftlog.runtime import clock
+from raftlog.raft.consensus import read_leases
+from raftlog.utils import clock
 
 
 def skip_certification_of_reads() -> None:
@@ -47,8 +47,8 @@ def feed_apart() -> None:
     # These imports need Django's apps, which a list of the mutations does not load.
     from django.db import transaction
 
-    from raftlog.state_machine.apply import DatabaseStateMachine
-    from raftlog.state_machine.metadata.changes import FeedWriter
+    from raftlog.apply.metadata.changes import FeedWriter
+    from raftlog.apply.state_machine import DatabaseStateMachine
 
     apply = DatabaseStateMachine._apply_some
     write = FeedWriter.write
@@ -75,7 +75,7 @@ def feed_apart() -> None:
 def local_clock_after() -> None:
     """Count a lease's time to live from the answer instead of the request."""
     from raftlog.contrib.locks.lease import Lease
-    from raftlog.runtime import clock
+    from raftlog.utils import clock
 
     make, renewed = Lease.__init__, Lease.renewed
 

@@ -16,7 +16,7 @@ from demo_site.bank.commands import NotEnoughMoney, transfer
 from demo_site.bank.payments import pay
 from raftlog import outcome
 from raftlog.exceptions import OutcomeUnknown, ProposalError
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 LOOKUP_TIMEOUT = 2.0  # seconds
 PAUSE = 0.05

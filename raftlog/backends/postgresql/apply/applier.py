@@ -19,34 +19,16 @@ import msgspec
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql.apply import confinement
-from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
-from raftlog.backends.postgresql.apply.pipeline import Pipeline
-from raftlog.backends.postgresql.apply.row_writer import RowWriter
-from raftlog.backends.postgresql.apply.versions import Versions
-from raftlog.backends.postgresql.capture import notifications, sequences
-from raftlog.backends.postgresql.capture.proof import run_proved
-from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.capture.settings import set_all
-from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
-from raftlog.backends.postgresql.locks.gate import SCHEMA_CHANGES, Gate
-from raftlog.backends.postgresql.locks.unblocker import parameters_of
-from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL, make_tables, transaction_block
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
-from raftlog.backends.postgresql.sql import rewriting
-from raftlog.consensus.entries import KEY
-from raftlog.state_machine import check_constraints
-from raftlog.state_machine.failures import describe_refusal, is_refusal
-from raftlog.state_machine.metadata.changes import Group
-from raftlog.state_machine.metadata.running_hash import encode_differences
-from raftlog.state_machine.transactions.altered import adopt
-from raftlog.state_machine.transactions.applier import BaseApplier
-from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
-from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, sum_of
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.versions import TableVersions
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.failures import describe_refusal, is_refusal
+from raftlog.apply.metadata.changes import Group
+from raftlog.apply.metadata.running_hash import encode_differences
+from raftlog.apply.transactions.altered import adopt
+from raftlog.apply.transactions.applier import BaseApplier
+from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, sum_of
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.versions import TableVersions
+from raftlog.apply.transactions.write_set import (
     HAS_NOTIFICATIONS,
     NEEDS_ONLY_PRIMARY,
     Abort,
@@ -67,6 +49,23 @@ from raftlog.state_machine.transactions.write_set import (
     UpkeepStatement,
     WriteSet,
 )
+from raftlog.backends.postgresql.apply import check_constraints, confinement
+from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
+from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.row_writer import RowWriter
+from raftlog.backends.postgresql.apply.unblocker import parameters_of
+from raftlog.backends.postgresql.apply.versions import Versions
+from raftlog.backends.postgresql.capture import notifications, sequences
+from raftlog.backends.postgresql.capture.proof import run_proved
+from raftlog.backends.postgresql.capture.row_text import CANONICAL
+from raftlog.backends.postgresql.capture.settings import set_all
+from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
+from raftlog.backends.postgresql.primary.gate import SCHEMA_CHANGES, Gate
+from raftlog.backends.postgresql.schema.rows import TableRows
+from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL, make_tables, transaction_block
+from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.sql import rewriting
+from raftlog.raft.consensus.entries import KEY
 
 # Apart from expired fragments, these are the only reasons for which all hosts reject the entry of a transaction.
 OLD_EPOCH: Final = "the primary has changed since the transaction began"

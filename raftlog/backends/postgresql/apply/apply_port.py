@@ -1,4 +1,4 @@
-"""The connection that applies the log on PostgreSQL (see raftlog/state_machine/port.py).
+"""The connection that applies the log on PostgreSQL (see raftlog/apply/port.py).
 
 Runs in the connection's thread, which owns all fields.
 """
@@ -13,19 +13,20 @@ from typing import Any
 
 import psycopg
 
+from raftlog.apply.port import Mode, RetryBatch, TransactionPort
+from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.write_set import CommandResult, Notifications, decode_write_set
+from raftlog.backends.postgresql.apply import queued_commands
 from raftlog.backends.postgresql.apply.pipeline import MetadataCursor
+from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.interceptor import Call, StatementInterceptor
-from raftlog.backends.postgresql.locks.unblocker import Unblocker
 from raftlog.backends.postgresql.schema.concurrent_index import rule_out_unfinished
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.statements import StatementInfo, describe
 from raftlog.backends.transaction import State
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
-from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort
-from raftlog.state_machine.transactions.certify import ApplyResult
-from raftlog.state_machine.transactions.write_set import CommandResult, Notifications, decode_write_set
 
 
 class ApplyingInterceptor(StatementInterceptor):
@@ -177,6 +178,9 @@ class ApplyPort(TransactionPort):
     def close_gate(self) -> None:
         with self._transaction.applier.gate() as gate:
             gate.close()
+
+    def queue_command(self, cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> None:
+        queued_commands.add(cursor, index, term, log_time, payload)
 
     def take_command_result(self) -> CommandResult | None:
         applier = self._transaction.applier

@@ -16,9 +16,9 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import quote
 
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.sql.statements import describe
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import Statement
 
 _FUNCTION: Final = "raftlog.run_confined"
 # It has no search_path of its own, because the statement needs that of its origin. EXECUTE rejects a text that ends

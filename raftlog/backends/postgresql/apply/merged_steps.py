@@ -12,12 +12,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.row_writer import RowWriter, carries_old_rows
 from raftlog.backends.postgresql.capture import sequences
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
-from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates
 
 _Move = tuple[int, bool, bool]  # a sequence's last value, is_called, and whether it may go back
 

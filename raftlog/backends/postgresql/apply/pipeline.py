@@ -20,8 +20,8 @@ from psycopg.errors import error_from_result
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
-from raftlog.state_machine.failures import is_refusal
-from raftlog.state_machine.port import Mode, RetryBatch
+from raftlog.apply.failures import is_refusal
+from raftlog.apply.port import Mode, RetryBatch
 
 MAX_MESSAGE: Final = 1 << 20  # characters, beyond which the deferred statements are sent
 MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server

@@ -9,14 +9,14 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
+from raftlog.apply.transactions.certify import ApplyStatus, Refused
+from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash
 from raftlog.backends.postgresql.apply.pipeline import CHANGES_A_ROW, Pipeline
 from raftlog.backends.postgresql.capture.row_text import Image, record
 from raftlog.backends.postgresql.schema import row_sql
 from raftlog.backends.postgresql.schema.rows import StoredRow, TableRows
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
-from raftlog.redaction import key_without_secrets
-from raftlog.state_machine.transactions.certify import ApplyStatus, Refused
-from raftlog.state_machine.transactions.write_set import Deletes, Inserts, Updates, row_hash
+from raftlog.utils.redaction import key_without_secrets
 
 
 def carries_old_rows(table: PostgreSQLTable, step: Updates | Deletes) -> bool:

@@ -1,4 +1,4 @@
-"""PostgreSQL storage for row and table versions (state_machine/transactions/versions.py).
+"""PostgreSQL storage for row and table versions (apply/transactions/versions.py).
 
 Only one connection at a time applies entries: that of the node's apply thread or, when entries are applied inline, the
 holder of the advisory lock.
@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from raftlog.apply.metadata.applied import CURRENT_ROW
+from raftlog.apply.transactions import versions
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.schema.column_types import identifier
-from raftlog.state_machine.metadata.applied import CURRENT_ROW
-from raftlog.state_machine.transactions import versions
 
 # Table -> its columns with their types. Those before `changed` are the key.
 _COLUMNS: Final = {

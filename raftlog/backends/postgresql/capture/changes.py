@@ -19,13 +19,9 @@ from psycopg.pq import DiagnosticField
 from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
-from raftlog.backends.postgresql.capture.stack import EMPTY, INCOMPLETE, Change, ChangeStack
-from raftlog.backends.postgresql.capture.triggers import CAPTURED
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
-from raftlog.state_machine.transactions.table_schema import TableSchema
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.write_set import (
     DELETE,
     INSERT,
     UPDATE,
@@ -35,6 +31,10 @@ from raftlog.state_machine.transactions.write_set import (
     SearchPath,
     Statement,
 )
+from raftlog.backends.postgresql.capture.stack import EMPTY, INCOMPLETE, Change, ChangeStack
+from raftlog.backends.postgresql.capture.triggers import CAPTURED
+from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.exceptions.database import NotReplicable
 
 Note = Statement | Replay | Notifications
 START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # it takes no snapshot

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.backends.postgresql.locks.gate import OPTIONS
+from raftlog.backends.postgresql.primary.gate import OPTIONS
 
 # A failed nextval() locks its sequence too, which must not reveal the position to a role that may not read it. A role
 # without privileges can still use a sequence through an identity column or a SECURITY DEFINER function.

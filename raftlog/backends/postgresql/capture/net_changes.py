@@ -14,19 +14,10 @@ from collections.abc import Iterator, Mapping
 from operator import length_hint
 from typing import Any, Final
 
+from raftlog.apply.transactions.step_builder import StepBuilder
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.write_set import DELETE, INSERT, Deletes, Inserts, SearchPath, Step, Updates, row_hash
 from raftlog.backends.postgresql.capture.row_text import Image
-from raftlog.state_machine.transactions.step_builder import StepBuilder
-from raftlog.state_machine.transactions.table_schema import TableSchema
-from raftlog.state_machine.transactions.write_set import (
-    DELETE,
-    INSERT,
-    Deletes,
-    Inserts,
-    SearchPath,
-    Step,
-    Updates,
-    row_hash,
-)
 
 OLD_ROW_BYTES: Final = 32 << 10  # of old images in one entry. Beyond this, reading them costs less than sending them
 

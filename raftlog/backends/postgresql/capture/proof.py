@@ -6,8 +6,8 @@ from typing import Any
 
 import psycopg
 
+from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
-from raftlog.state_machine.transactions.write_set import Replay
 
 
 def run_proved(cursor: psycopg.Cursor[Any], table_schema: PostgreSQLTable, step: Replay) -> tuple[int, int]:

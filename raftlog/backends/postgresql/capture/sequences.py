@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.backends.postgresql.locks.gate import OPTIONS
+from raftlog.backends.postgresql.primary.gate import OPTIONS
 
 FUNCTIONS: Final = (
     f"""CREATE OR REPLACE FUNCTION raftlog.position_of(id regclass, OUT last bigint, OUT is_called boolean) {OPTIONS}

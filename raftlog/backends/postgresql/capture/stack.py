@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.transactions.spool import Spool
+from raftlog.apply.transactions.spool import Spool
+from raftlog.exceptions.database import NotReplicable
 
 EMPTY: Final = "0:0"  # the top of a stack without changes
 PAGE_BYTES: Final = 64 << 10

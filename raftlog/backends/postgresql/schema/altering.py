@@ -16,17 +16,17 @@ from typing import Final, NamedTuple
 from psycopg import errors
 from psycopg.pq import TransactionStatus
 
+from raftlog.apply.transactions.altered import KeptTable
+from raftlog.apply.transactions.fingerprint import EMPTY
+from raftlog.apply.transactions.write_set import Altered
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL
 from raftlog.backends.postgresql.schema.table_schema import WITH_ROWS
 from raftlog.backends.postgresql.sessions import Session
 from raftlog.backends.postgresql.sql.replayable import computes
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.tokens import Words, postgresql_tokens
-from raftlog.state_machine.transactions.altered import KeptTable
-from raftlog.state_machine.transactions.fingerprint import EMPTY
-from raftlog.state_machine.transactions.write_set import Altered
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql.tokens import Words, postgresql_tokens
 
 # It locks no table, so it does not wait for another migration.
 _STATES: Final = f"""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.apply.transactions.table_schema import quoted
 
 # A lateral subquery that describes the type `t`. Its columns are the arguments of ColumnType.of().
 DESCRIPTION: Final = """

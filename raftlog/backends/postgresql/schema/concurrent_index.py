@@ -1,6 +1,6 @@
 """CREATE INDEX CONCURRENTLY: every node builds the index ahead of the log (rule: concurrent indexes).
 
-The nodes build it under a temporary name (node/index_builder.py). A schema entry then renames it, which takes no time
+The nodes build it under a temporary name (index_builder.py). A schema entry then renames it, which takes no time
 and no lock on the table. A host that has no such index builds one when it applies that entry.
 
 DROP INDEX CONCURRENTLY is the reverse: an entry gives the index a temporary name, and then the primary drops it. The
@@ -18,15 +18,15 @@ import msgspec
 import psycopg
 from psycopg.sql import SQL, Literal
 
-from raftlog.backends.postgresql.locks.unblocker import Unblocker, parameters_of
+from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
+from raftlog.backends.postgresql.schema.computed import UNFINISHED_INDEX
 from raftlog.backends.postgresql.sql.statements import replayable
-from raftlog.cluster.ask import ask
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock
-from raftlog.state_machine.computed import UNFINISHED_INDEX
-from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
+from raftlog.operations.ask import ask
+from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
 
 # The project reads the tables in its own schema, and their owner is part of a snapshot. The functions must have the
 # node's privileges, even if they were created before it had its own role.

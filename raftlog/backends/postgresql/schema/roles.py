@@ -17,15 +17,15 @@ import msgspec
 import psycopg
 from django.db import connections
 
+from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.pooling import node_parameters, site_role
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.cluster.ask import ask, is_listening
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.state_machine.tokens import Words, postgresql_tokens
-from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.operations.ask import ask, is_listening
+from raftlog.sql.tokens import Words, postgresql_tokens
 
 REQUEST: Final = "describe_roles"
 ASK_TIMEOUT: Final = 10.0  # seconds for this host's node to ask all others
@@ -171,7 +171,7 @@ def read_roles(connection: psycopg.Connection[Any], site: str) -> ServerRoles:
 
 
 def survey(log: TransactionLog) -> Servers:
-    """Describe the servers of all members (node/role_survey.py)."""
+    """Describe the servers of all members (backends/postgresql/schema/role_survey.py)."""
     settings = load_settings()
     try:
         if not is_listening(settings) and not log.read_index():  # a single host needs no running node

@@ -1,6 +1,6 @@
 """Finds rows, and reads and rewrites the tables that a schema entry has altered (rule: the origin's rows).
 
-TableRows implements state_machine.transactions.altered.Rows. It runs in the connection's thread, without a lock.
+TableRows implements apply.transactions.altered.Rows. It runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 
+from raftlog.apply.transactions import altered
+from raftlog.apply.transactions.altered import BATCH
+from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.capture.row_text import Image, record
 from raftlog.backends.postgresql.schema import row_sql
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
-from raftlog.state_machine import check_constraints
-from raftlog.state_machine.transactions import altered
-from raftlog.state_machine.transactions.altered import BATCH
 
 _IS_POPULATED: Final = "SELECT relispopulated FROM pg_class WHERE oid = %s"
 _DELETE_BATCH: Final = 50_000  # rows. Without a key, each batch may take a pass over the table

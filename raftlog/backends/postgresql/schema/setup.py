@@ -14,10 +14,9 @@ from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql import probe
 from raftlog.backends.postgresql.capture import effects, notifications, sequences, triggers
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.primary import gate, probe
 from raftlog.backends.postgresql.schema import catalog_changes
 from raftlog.backends.postgresql.sql import rewriting
 
@@ -35,7 +34,7 @@ BEGIN
     RAISE EXCEPTION 'an entry may conflict, so raftlog applies this batch again, one statement at a time';
 END $$"""
 
-_COMMANDS: Final = (  # see state_machine/commands/queued.py
+_COMMANDS: Final = (  # see backends/postgresql/apply/queued_commands.py
     "CREATE TABLE IF NOT EXISTS raftlog_commands (key bytea PRIMARY KEY, entry_index bigint NOT NULL, "
     "term bigint NOT NULL, log_time bigint NOT NULL, payload bytea NOT NULL)"
 )

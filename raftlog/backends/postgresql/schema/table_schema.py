@@ -21,16 +21,11 @@ from typing import Any, Final, NamedTuple
 import msgspec
 import psycopg
 
+from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, TableSchema, quoted
 from raftlog.backends.postgresql.capture.row_text import Image, fields
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.column_types import DESCRIPTION, ColumnType, identifier
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, SessionEffects, of_stored_code
-from raftlog.state_machine.transactions.table_schema import (
-    OWN_TABLES_SQL,
-    READ_ONLY_EXTENSION_SQL,
-    TableSchema,
-    quoted,
-)
 
 _BUILT_IN_VALUE: Final = re.compile(r'"pg_catalog"\."(?!_?reg)')
 _PART: Final = r'(?:"(?:[^"]|"")+"|[^."]+)'
@@ -56,6 +51,13 @@ _INDEXES: Final = """
 SELECT i.indisprimary, i.indisunique OR i.indisexclusion,
     i.indpred IS NULL AND i.indexprs IS NULL AND NOT i.indisexclusion, (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[]
 FROM pg_index i WHERE i.indrelid = %s ORDER BY i.indexrelid"""
+# The condition that pg_class c is an extension's table that the role cannot write, and so cannot give triggers or rows.
+READ_ONLY_EXTENSION_SQL: Final = """(NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
+    AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')))"""
+# The project's unlogged tables and sequences, which cannot be replicated.
+UNLOGGED_SQL: Final = """SELECT c.oid::regclass::text FROM pg_class c
+WHERE relpersistence = 'u' AND relkind IN ('r', 'p', 'S')
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"""
 REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {READ_ONLY_EXTENSION_SQL}"""
 WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views

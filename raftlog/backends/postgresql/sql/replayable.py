@@ -11,11 +11,11 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
+from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.table_schema import REPLICATED, Schema
-from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
-from raftlog.state_machine.transactions.write_set import Replay
+from raftlog.sql.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
+from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
 
 _CLOCKS: Final = ("NOW", "STATEMENT_TIMESTAMP", "TRANSACTION_TIMESTAMP")
 # Words and strings whose value depends on the moment, the session or the host.

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.state_machine.tokens import Token, TokenKind, Words, postgresql_tokens
-from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_tokens
 
 _CALLS: Final = r"(?<![\w.])(?:pg_catalog\.)?(pg_notify)\s*\("
 _MENTIONS: Final = re.compile(r"\b(pg_)?notify\b", re.IGNORECASE)

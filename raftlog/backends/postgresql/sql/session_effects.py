@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from raftlog.state_machine.tokens import TokenKind, Words, postgresql_tokens
+from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
 
 MAX_IDENTIFIER_BYTES: Final = 63  # PostgreSQL truncates a longer one
 _BEFORE_STATEMENT: Final = (";", "BEGIN", "THEN", "ELSE", "LOOP")

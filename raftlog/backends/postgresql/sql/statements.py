@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from raftlog.backends.large_statements import may_be_large
 from raftlog.backends.postgresql.sql import session_effects
 from raftlog.backends.postgresql.sql.rewriting import is_rewritten
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
-from raftlog.backends.statements import KINDS, StatementKind
-from raftlog.state_machine.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens
+from raftlog.sql.large_statements import may_be_large
+from raftlog.sql.statements import KINDS, StatementKind
+from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens
 
 MAX_NAME_BYTES: Final = 63
 _KINDS: Final = {

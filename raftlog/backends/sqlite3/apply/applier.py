@@ -1,4 +1,4 @@
-"""Applies transactions and schema changes to an SQLite database (see state_machine/transactions/applier.py).
+"""Applies transactions and schema changes to an SQLite database (see apply/transactions/applier.py).
 
 The connection must have isolation_level None. Its `foreign_keys` PRAGMA must be OFF, unless the caller checks
 enforcement(). The project's triggers are disabled while rows are applied, because the entry includes their changes.
@@ -14,17 +14,17 @@ from typing import Any, Final
 
 import msgspec
 
+from raftlog.apply.failures import describe_refusal, is_refusal
+from raftlog.apply.transactions import altered
+from raftlog.apply.transactions.applier import BaseApplier
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.fingerprint import sum_of
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.state_machine.failures import describe_refusal, is_refusal
-from raftlog.state_machine.sqlite.config import has_open_transaction
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.transactions import altered
-from raftlog.state_machine.transactions.applier import BaseApplier
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.state_machine.transactions.fingerprint import sum_of
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import WriteSet
+from raftlog.backends.sqlite3.db_config import has_open_transaction
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 
 _UNIQUE_ERRORS: Final = frozenset(
     {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY", "SQLITE_CONSTRAINT_ROWID"}

@@ -1,4 +1,4 @@
-"""The connection that applies the log on SQLite (see raftlog/state_machine/port.py).
+"""The connection that applies the log on SQLite (see raftlog/apply/port.py).
 
 Only the connection's thread uses this. internal() takes the connection's lock.
 """
@@ -14,13 +14,13 @@ from typing import Any, Final
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
+from raftlog.apply.port import Mode, RetryBatch, TransactionPort
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.write_set import WriteSet, decode_write_set
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.runtime import clock
-from raftlog.state_machine.port import Mode, RetryBatch, TransactionPort
-from raftlog.state_machine.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import WriteSet, decode_write_set
+from raftlog.utils import clock
 
 LARGE_WAL: Final = 16 << 20  # bytes; four times the size at which SQLite checkpoints by default
 RELEASE_INTERVAL: Final = 1.0  # seconds between checks of the files' sizes

@@ -13,18 +13,10 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
-from raftlog.backends.sqlite3.apply.references import References, related_tables
-from raftlog.backends.sqlite3.capture.proof import run_proved
-from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
-from raftlog.exceptions import MalformedEntry
-from raftlog.redaction import key_without_secrets
-from raftlog.state_machine.metadata.changes import ChangeCollector, Group
-from raftlog.state_machine.metadata.running_hash import encode_differences
-from raftlog.state_machine.sqlite.config import switch_triggers
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.sqlite.virtual_tables import Copies, Copy
-from raftlog.state_machine.transactions.altered import adopt
-from raftlog.state_machine.transactions.certify import (
+from raftlog.apply.metadata.changes import ChangeCollector, Group
+from raftlog.apply.metadata.running_hash import encode_differences
+from raftlog.apply.transactions.altered import adopt
+from raftlog.apply.transactions.certify import (
     APPLIED,
     ApplyResult,
     ApplyStatus,
@@ -33,18 +25,18 @@ from raftlog.state_machine.transactions.certify import (
     check_keys_in_order,
     check_unchanged_since,
 )
-from raftlog.state_machine.transactions.fingerprint import EMPTY, Remainder, as_sum, row_number, sum_of
-from raftlog.state_machine.transactions.fragments import Parts
-from raftlog.state_machine.transactions.row_ids import ids_of
-from raftlog.state_machine.transactions.table_schema import TableSchema, quoted
-from raftlog.state_machine.transactions.versions import (
+from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, as_sum, row_number, sum_of
+from raftlog.apply.transactions.fragments import Parts
+from raftlog.apply.transactions.row_ids import ids_of
+from raftlog.apply.transactions.table_schema import TableSchema, quoted
+from raftlog.apply.transactions.versions import (
     MAX_VERSIONED_ROWS,
     NO_VERSIONS,
     BaseVersions,
     TableVersions,
     WrittenValues,
 )
-from raftlog.state_machine.transactions.write_set import (
+from raftlog.apply.transactions.write_set import (
     DELETE,
     FAST_PATH,
     INSERT,
@@ -67,6 +59,14 @@ from raftlog.state_machine.transactions.write_set import (
     is_same,
     row_hash,
 )
+from raftlog.backends.sqlite3.apply.references import References, related_tables
+from raftlog.backends.sqlite3.capture.proof import run_proved
+from raftlog.backends.sqlite3.db_config import switch_triggers
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.backends.sqlite3.schema.virtual_tables import Copies, Copy
+from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
+from raftlog.exceptions import MalformedEntry
+from raftlog.utils.redaction import key_without_secrets
 
 _LAST_KEY: Final = 2**63 - 1
 # Step type -> the method that applies it.

@@ -9,8 +9,8 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.table_schema import ForeignKey, TableSchema, quoted
+from raftlog.apply.transactions.table_schema import ForeignKey, TableSchema, quoted
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 MAX_SUSPECTS: Final = 10_000
 

@@ -1,11 +1,11 @@
-"""Stores row and table versions (state_machine/transactions/versions.py) in SQLite."""
+"""Stores row and table versions (apply/transactions/versions.py) in SQLite."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
 
-from raftlog.state_machine.transactions.versions import BaseVersions
+from raftlog.apply.transactions.versions import BaseVersions
 
 
 class Versions(BaseVersions):

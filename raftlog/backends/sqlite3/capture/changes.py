@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.state_machine.transactions import step_builder
-from raftlog.state_machine.transactions.spool import Spool
-from raftlog.state_machine.transactions.step_builder import size_of
-from raftlog.state_machine.transactions.write_set import Assigned, Captured, Step
+from raftlog.apply.transactions import step_builder
+from raftlog.apply.transactions.spool import Spool
+from raftlog.apply.transactions.step_builder import size_of
+from raftlog.apply.transactions.write_set import Assigned, Captured, Step
 
 # A change as (operation, table, values, extra). `extra` is Assigned.columns, an encoded step, or None.
 _Row = tuple[int, int, tuple[Any, ...], set[int] | bytes | None]

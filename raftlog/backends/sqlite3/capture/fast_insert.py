@@ -17,12 +17,12 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
+from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
+from raftlog.apply.transactions.write_set import FAST_PATH, FORMAT, Inserts, Value, WriteSet, encode_write_set
 from raftlog.backends.sqlite3.apply.references import has_row
+from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable, affinity
 from raftlog.backends.sqlite3.transaction import Transaction, has_large_values
-from raftlog.state_machine.sqlite.schema import SQLiteTable, affinity
-from raftlog.state_machine.transactions.certify import ApplyStatus
-from raftlog.state_machine.transactions.fragments import FRAGMENT_BYTES
-from raftlog.state_machine.transactions.write_set import FAST_PATH, FORMAT, Inserts, Value, WriteSet, encode_write_set
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')

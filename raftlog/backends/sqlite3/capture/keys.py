@@ -10,13 +10,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from raftlog.apply.transactions.certify import check_keys_in_order
+from raftlog.apply.transactions.step_builder import StepBuilder
+from raftlog.apply.transactions.write_set import Inserts, KeyOrigin
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.entry import counter_of, first_free_key
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.coordinator.messages import KeyRequest
-from raftlog.state_machine.transactions.certify import check_keys_in_order
-from raftlog.state_machine.transactions.step_builder import StepBuilder
-from raftlog.state_machine.transactions.write_set import Inserts, KeyOrigin
+from raftlog.raft.coordinator.messages import KeyRequest
 
 _LAST_KEY: Final = 2**63 - 1
 

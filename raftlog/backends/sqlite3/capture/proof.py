@@ -13,9 +13,9 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.state_machine.sqlite.schema import Schema, affinity
-from raftlog.state_machine.transactions.table_schema import ForeignKey, quoted
-from raftlog.state_machine.transactions.write_set import DELETE, Replay, Selection
+from raftlog.apply.transactions.table_schema import ForeignKey, quoted
+from raftlog.apply.transactions.write_set import DELETE, Replay, Selection
+from raftlog.backends.sqlite3.schema.table_schema import Schema, affinity
 
 BATCH: Final = 100  # rows
 

@@ -11,15 +11,15 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftlog.apply.transactions.row_ids import Key, is_packed, pack
+from raftlog.apply.transactions.table_schema import is_replicated
+from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
+from raftlog.apply.transactions.write_set import Captured
 from raftlog.backends.sqlite3.capture.triggers import changed_rows
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.lookups import Found, find_keys
 from raftlog.backends.sqlite3.sql.statements import EVERYTHING, StatementInfo
-from raftlog.backends.statements import StatementKind
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.transactions.row_ids import Key, is_packed, pack
-from raftlog.state_machine.transactions.table_schema import is_replicated
-from raftlog.state_machine.transactions.versions import MAX_VERSIONED_ROWS
-from raftlog.state_machine.transactions.write_set import Captured
+from raftlog.sql.statements import StatementKind
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
 _KEPT: Final = 512

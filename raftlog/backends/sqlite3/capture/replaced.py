@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.table_schema import TableSchema, UnsupportedTable, quoted
+from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable, quoted
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 MAX_ARGUMENTS: Final = 127  # of an SQL function
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 
-from raftlog.backends.statements import StatementKind
-from raftlog.state_machine.transactions.table_schema import quoted
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.sql.statements import StatementKind
 
 
 class Savepoints:

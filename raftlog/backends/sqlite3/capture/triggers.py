@@ -20,14 +20,14 @@ from typing import Any, Final
 
 from django.db.utils import IntegrityError, OperationalError
 
+from raftlog.apply.transactions.table_schema import ForeignKey, UnsupportedTable, quoted
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same, row_hash
 from raftlog.backends.sqlite3.apply.references import References
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.converted import preserving_triggers
 from raftlog.backends.sqlite3.capture.replaced import in_parts, replacing_triggers
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.transactions.table_schema import ForeignKey, UnsupportedTable, quoted
-from raftlog.state_machine.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, is_same, row_hash
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.exceptions.database import NotReplicable
 
 _ON_INSERT, _ON_UPDATE, _ON_DELETE = "raftlog_i", "raftlog_u", "raftlog_d"
 _TRIGGERS_LIKE: Final = "SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB ?"

@@ -9,12 +9,12 @@ import sqlite3
 from collections.abc import Mapping
 from typing import Any, Final
 
+from raftlog.apply.transactions.write_set import VirtualWrite
+from raftlog.backends.sqlite3.schema.virtual_tables import VirtualTables, varying
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.sqlite.virtual_tables import VirtualTables, varying
-from raftlog.state_machine.tokens import sqlite_tokens
-from raftlog.state_machine.transactions.write_set import VirtualWrite
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql.tokens import sqlite_tokens
 
 _STORED: Final = (type(None), int, float, str, bytes)
 

@@ -17,22 +17,22 @@ from typing import Any, Final, NoReturn
 from django.db.utils import OperationalError
 from msgspec.structs import replace
 
-from raftlog.backends import large_statements
+from raftlog.apply.transactions.table_schema import OWN_TABLES, ForeignKey, UnsupportedTable
+from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
 from raftlog.backends.sqlite3.capture.proof import run_proved
 from raftlog.backends.sqlite3.capture.triggers import ManyRows
 from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
 from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.db_config import has_open_transaction
+from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
 from raftlog.backends.sqlite3.sql import additions
 from raftlog.backends.sqlite3.sql.replayable import as_replay
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
-from raftlog.client.exceptions import NotReplicable
-from raftlog.state_machine.sqlite.config import has_open_transaction
-from raftlog.state_machine.sqlite.schema import FILL_OTHERWISE
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES, ForeignKey, UnsupportedTable
-from raftlog.state_machine.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql import large_statements
 
 _UNCAPTURED: Final = frozenset({"sqlite_sequence", *OWN_TABLES})
 

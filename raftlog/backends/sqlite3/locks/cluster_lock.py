@@ -17,7 +17,7 @@ from typing import Final
 from raftlog.client import effects
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import HeldWriteLock, lost
-from raftlog.runtime import forks
+from raftlog.utils import forks
 
 SCHEMA_LOCK_TIMEOUT: Final = 60.0  # seconds that a schema change waits at least, since another host may be migrating
 

@@ -22,8 +22,8 @@ from django.db import connections
 from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3.locks.connection_lock import gate
 from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock, forks
+from raftlog.utils import clock, forks
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
 

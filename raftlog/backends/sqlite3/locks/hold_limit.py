@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 IDLE_LIMIT: Final = 0.005  # seconds without a statement after which the transaction gives way
 HOLD_LIMIT: Final = 0.25  # seconds after which it gives way between two statements, even if it is busy

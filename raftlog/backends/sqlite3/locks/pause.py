@@ -11,19 +11,20 @@ from __future__ import annotations
 import weakref
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from raftlog.apply.transactions.certify import Refused
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.triggers import changed_rows
 from raftlog.backends.sqlite3.locks.hold_limit import HoldLimit
 from raftlog.backends.sqlite3.locks.redo import redo
 from raftlog.backends.sqlite3.locks.write_lock import watchdog
+from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.transaction import State
 from raftlog.client import effects
-from raftlog.client.exceptions import TransactionConflict, retry_error
+from raftlog.client.rejections import retry_error
 from raftlog.client.write_lock import lost
-from raftlog.runtime import clock
-from raftlog.state_machine.sqlite.schema import SQLiteTable
-from raftlog.state_machine.transactions.certify import Refused
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.utils import clock
 
 if TYPE_CHECKING:
     from raftlog.backends.sqlite3.transaction import Transaction

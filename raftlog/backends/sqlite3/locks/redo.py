@@ -6,16 +6,16 @@ import sqlite3
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from raftlog.apply.transactions.step_builder import columns_to_set
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
 from raftlog.backends.sqlite3.apply.entry import constraints_as_conflicts, set_counter, sums
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.triggers import changed_rows
-from raftlog.client.exceptions import UniqueConflict
-from raftlog.state_machine.sqlite.config import switch_triggers
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.sqlite.virtual_tables import Copies
-from raftlog.state_machine.transactions.step_builder import columns_to_set
-from raftlog.state_machine.transactions.table_schema import quoted
-from raftlog.state_machine.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
+from raftlog.backends.sqlite3.db_config import switch_triggers
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.backends.sqlite3.schema.virtual_tables import Copies
+from raftlog.exceptions.database import UniqueConflict
 
 
 def redo(

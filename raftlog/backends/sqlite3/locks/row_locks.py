@@ -11,15 +11,15 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
+from raftlog.apply.transactions.row_ids import ids_of
 from raftlog.backends.sqlite3.locks.cluster_lock import acquire_lock, release_lock
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
-from raftlog.backends.statements import StatementKind
 from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.contention import ANY_TABLE, Contention, is_contested
 from raftlog.client.write_lock import HeldWriteLock
-from raftlog.coordinator.messages import RowName
-from raftlog.state_machine.transactions.row_ids import ids_of
+from raftlog.raft.coordinator.messages import RowName
+from raftlog.sql.statements import StatementKind
 
 if TYPE_CHECKING:
     from raftlog.backends.sqlite3.transaction import Transaction

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.client.waits import Wait, WaitEvent, owner
-from raftlog.log_fields import log_fields
-from raftlog.runtime import clock, forks
-from raftlog.storage.access import open_beside
+from raftlog.raft.log.access import open_beside
+from raftlog.utils import clock, forks
+from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
 

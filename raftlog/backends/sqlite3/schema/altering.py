@@ -10,16 +10,16 @@ from __future__ import annotations
 import sqlite3
 from typing import Any
 
+from raftlog.apply.transactions import altered
+from raftlog.apply.transactions.altered import KeptTable
+from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus
+from raftlog.apply.transactions.table_schema import Definition, is_replicated, quoted
+from raftlog.apply.transactions.write_set import Altered, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.triggers import Capture
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.replayable import copies_only
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
-from raftlog.state_machine.sqlite.config import has_open_transaction
-from raftlog.state_machine.transactions import altered
-from raftlog.state_machine.transactions.altered import KeptTable
-from raftlog.state_machine.transactions.certify import APPLIED, ApplyResult, ApplyStatus
-from raftlog.state_machine.transactions.table_schema import Definition, is_replicated, quoted
-from raftlog.state_machine.transactions.write_set import Altered, WriteSet
 
 
 class Altering:

@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from raftlog.client.exceptions import NotReplicable
-from raftlog.cluster.ask import ask, fetch_status
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.database import NotReplicable
+from raftlog.operations.ask import ask, fetch_status
 
 REQUEST: Final = "modules"  # {} -> names of the modules that a node's SQLite has
 TIMEOUT: Final = 2.0  # seconds

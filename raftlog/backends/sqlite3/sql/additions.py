@@ -14,11 +14,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from raftlog.apply.transactions.table_schema import is_replicated
+from raftlog.apply.transactions.write_set import Addition
 from raftlog.backends.sqlite3.capture.triggers import Capture, changed_rows
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.tokens import TokenKind, sqlite_tokens
-from raftlog.state_machine.transactions.table_schema import is_replicated
-from raftlog.state_machine.transactions.write_set import Addition
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.sql.tokens import TokenKind, sqlite_tokens
 
 MAX_ROWS: Final = 100  # of one statement. Every host searches for them again
 MAX_LENGTH: Final = 4_000  # of a statement's text, which is cached

@@ -10,14 +10,14 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
+from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 from raftlog.backends.sqlite3.callbacks import Callbacks
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, cannot_replay_virtual
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
+from raftlog.backends.sqlite3.schema.virtual_tables import NONE, VirtualTables
 from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
-from raftlog.backends.statements import StatementKind
-from raftlog.state_machine.sqlite.config import can_switch_triggers_off, cannot_replay_virtual
-from raftlog.state_machine.sqlite.virtual_tables import NONE, VirtualTables
-from raftlog.state_machine.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
+from raftlog.sql.statements import StatementKind
 
 _REFUSED_ACTIONS: Final = {
     sqlite3.SQLITE_ATTACH: "ATTACH is refused, because other files are not replicated; use a database alias",

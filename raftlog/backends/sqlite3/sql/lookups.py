@@ -16,10 +16,10 @@ from itertools import product
 from math import prod
 from typing import Any, Final, NamedTuple
 
-from raftlog.backends.conditions import Column, Equal, Query, Terms, analyse
-from raftlog.state_machine.sqlite.schema import Schema
-from raftlog.state_machine.transactions.row_ids import Key
-from raftlog.state_machine.transactions.table_schema import MANY_VALUES, Lookup, TableSchema, is_replicated, quoted
+from raftlog.apply.transactions.row_ids import Key
+from raftlog.apply.transactions.table_schema import MANY_VALUES, Lookup, TableSchema, is_replicated, quoted
+from raftlog.backends.sqlite3.schema.table_schema import Schema
+from raftlog.sql.conditions import Column, Equal, Query, Terms, analyse
 
 MAX_FOLLOWED: Final = 100  # a join is followed from at most this many rows
 MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to

@@ -8,8 +8,8 @@ from __future__ import annotations
 import sqlite3
 from typing import Final
 
-from raftlog.backends.freshness import marks_of_names
-from raftlog.runtime.table_marks import EVERYTHING, mark_of
+from raftlog.client.freshness import marks_of_names
+from raftlog.raft.server.table_marks import EVERYTHING, mark_of
 
 # The name of each table and view, and whether only the entries that name it change its rows. That is not so for a view,
 # a virtual table, the shadow tables that are named after one, and SQLite's and raftlog's own tables.

@@ -15,13 +15,13 @@ from typing import Any, Final, NamedTuple
 
 from django.db.backends.sqlite3._functions import register
 
-from raftlog.backends.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
+from raftlog.apply.transactions.table_schema import is_replicated, quoted
+from raftlog.apply.transactions.write_set import Replay, Selection
 from raftlog.backends.sqlite3.capture.virtual_tables import as_stored
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
-from raftlog.state_machine.sqlite.schema import Schema, SQLiteTable
-from raftlog.state_machine.tokens import TokenKind, Words, sqlite_tokens
-from raftlog.state_machine.transactions.table_schema import is_replicated, quoted
-from raftlog.state_machine.transactions.write_set import Replay, Selection
+from raftlog.sql.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
+from raftlog.sql.tokens import TokenKind, Words, sqlite_tokens
 
 _DETERMINISTIC: Final = 0x800  # SQLITE_DETERMINISTIC
 # SQLite calls these deterministic, although they can read the clock or the host's time zone.

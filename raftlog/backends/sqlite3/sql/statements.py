@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.backends.large_statements import may_be_large
-from raftlog.backends.statements import KINDS, StatementKind
-from raftlog.state_machine.tokens import Token, Words, sqlite_tokens, without_comments
+from raftlog.sql.large_statements import may_be_large
+from raftlog.sql.statements import KINDS, StatementKind
+from raftlog.sql.tokens import Token, Words, sqlite_tokens, without_comments
 
 _KINDS: Final = KINDS | {
     "SELECT": StatementKind.READ,

@@ -10,7 +10,7 @@ import sys
 import django
 from django.db import DatabaseError, OperationalError, connection
 
-from raftlog.client.exceptions import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict
 
 
 def copy(cursor, sql):

@@ -10,7 +10,7 @@ from math import inf
 from typing import Any
 
 from raftlog.client import read_rounds
-from raftlog.runtime.apply_pace import NOW, ApplyPace
+from raftlog.raft.server.apply_pace import NOW, ApplyPace
 from raftlog.testing.cluster.cluster import Cluster
 from tests.differential.concurrent.client import Client
 from tests.differential.concurrent.play import HOSTS, LONGEST, Side

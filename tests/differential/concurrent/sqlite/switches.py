@@ -6,9 +6,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
-from raftlog.backends import freshness
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.client import freshness
 from tests.simulation.mutation import patched
 
 BLOCK: Final = 64  # keys

@@ -4,7 +4,7 @@ import sys
 
 from django.db import migrations, models
 
-from raftlog.runtime import clock
+from raftlog.utils import clock
 
 
 def wait(apps, schema_editor):

@@ -1,0 +1,61 @@
+"""Lays out the nodes and links of the SVG cluster diagram in the admin. Keeps no state."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.operations.status.status import role_word
+
+WIDTH, HEIGHT, RADIUS = 640, 340, 34  # the diagram's size, and the radius of a node
+HEIGHT_OF_MANY: Final = 480  # the diagram's height with five or more nodes
+
+
+def picture(report: ClusterReport) -> dict[str, Any]:
+    """Place the report's nodes on an ellipse and connect them."""
+    rows = report.members
+    nodes, places = [], {}
+    height = HEIGHT if len(rows) < 5 else HEIGHT_OF_MANY
+    for number, row in enumerate(rows):
+        angle = 2 * math.pi * number / max(len(rows), 1) - math.pi / 2
+        x = WIDTH / 2 + math.cos(angle) * (WIDTH / 2 - 110) * (len(rows) > 1)
+        y = height / 2 + math.sin(angle) * (height / 2 - 80) * (len(rows) > 1)
+        places[row.node_id] = (round(x, 1), round(y, 1))
+        # Two lines of text go above or below the node, on the outside, so that links do not cross them.
+        lines = (-RADIUS - 26, -RADIUS - 10) if y < height / 2 - 1 else (RADIUS + 18, RADIUS + 34)
+        nodes.append(
+            {"x": round(x, 1), "y": round(y, 1), "state": state_of(row), "row": row}
+            | {"label": label_of(row), "label_y": lines[0], "more_y": lines[1]}
+        )
+    links = []
+    for number, row in enumerate(rows):
+        for other in rows[number + 1 :]:
+            ends = (row.links.get(other.node_id), other.links.get(row.node_id))
+            if not row.reachable and not other.reachable:
+                continue
+            is_up = all(end for end in ends if end is not None) and row.reachable and other.reachable
+            leads = report.leader_id in (row.node_id, other.node_id)
+            if leads and (row.silent or other.silent):
+                is_up = False
+            (x1, y1), (x2, y2) = places[row.node_id], places[other.node_id]
+            kind = ("leads" if leads else "peers") if is_up else "down"
+            links.append({"x1": x1, "y1": y1, "x2": x2, "y2": y2, "kind": kind})
+    # The picture ends below the lowest node and its text.
+    lowest = max((y for _, y in places.values()), default=0.0)
+    return {"width": WIDTH, "height": round(lowest) + RADIUS + 46, "radius": RADIUS, "nodes": nodes, "links": links}
+
+
+def state_of(row: MemberReport) -> str:
+    if not row.reachable:
+        return "down"
+    return str(row.role) if row.up else "ill"
+
+
+def label_of(row: MemberReport) -> str:
+    """The text below the node's name."""
+    if not row.reachable:
+        return "cannot be reached"
+    if row.kind in ("learner", "joining", "leaving", "waiting"):
+        return row.kind
+    return role_word(row.role)

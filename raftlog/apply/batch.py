@@ -1,0 +1,155 @@
+"""The effects of one apply transaction, and the work that follows its commit. Runs in the apply thread."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import msgspec
+from django.db import connections
+
+from raftlog.apply.applying import CommandCall, applying
+from raftlog.apply.metadata import running_hash
+from raftlog.apply.metadata.applied import Applied, write_applied
+from raftlog.apply.metadata.changes import EntryChanges, FeedWriter, Group
+from raftlog.apply.metadata.running_hash import Link
+from raftlog.apply.metadata.sessions import Result, Sessions
+from raftlog.apply.port import BackendPort, Mode, RetryBatch
+from raftlog.apply.transactions.fingerprint import Unhashed
+from raftlog.exceptions import ApplyStopped
+from raftlog.raft.consensus.entries import (
+    COMMAND,
+    FILE,
+    FRAGMENT,
+    NO_OP,
+    OPEN_SESSION,
+    RESERVE,
+    TRANSACTION,
+    ClientHeader,
+    EntryBatch,
+)
+from raftlog.raft.server.ports import APPLIED, Outcome
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.apply")
+
+# Entry kinds that neither run project code nor change the schema.
+SHORT: Final = frozenset({TRANSACTION, RESERVE, FRAGMENT, FILE, NO_OP, OPEN_SESSION})
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """One entry of a batch, while it is applied."""
+
+    index: int
+    term: int
+    log_time: int
+    payload: bytes
+
+
+class Run:
+    """The effects of one transaction, kept until it commits. A Dispatcher fills it in; a rollback discards it."""
+
+    def __init__(self, cursor: Any, applied: Applied, mode: Mode) -> None:
+        self.mode, self.cursor = mode, cursor
+        self.primary_epoch = 0  # in which this host is PostgreSQL's primary after the entries, or 0
+        self.has_queued = False  # whether an entry has queued a command
+        self.sessions = Sessions(cursor, applied.sessions)
+        self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
+        self.before = applied  # the log position when the transaction began
+        # The log position after the entries so far. Changes: passed(), the Dispatcher.
+        self.applied = applied
+        self.outcomes: list[Outcome] = []  # one per client entry, in log order
+        # The commands that were run.
+        self.commands: list[CommandCall] = []
+        # The project's on_commit hooks.
+        self.hooks: list[Callable[[], Any]] = []
+        # Index of an entry that runs statements, which is always alone in its transaction. 0: there is none.
+        self.statement_index = 0
+        # Why the next entry is not part of this transaction, or None if the whole batch is.
+        self.cut: RetryBatch | ApplyStopped | None = None
+        # The running hash after the entries so far, and what each of them did to it. Changes: fold(), passed().
+        self.running_hash = applied.fingerprint
+        self.links: list[Link] = []
+        # The changes of the entries, for the change feed. Changes: changed(), feed_begins().
+        self.changes: list[EntryChanges] = []
+        self.unhashed: Unhashed = {}  # for the background scan
+        # The change feed restarts after this index, or continues if it is 0.
+        self._feed_begins_after = 0
+
+    def feed_begins(self, index: int) -> None:
+        """Restart the change feed, because entry `index` starts a new cluster."""
+        self._feed_begins_after = index
+        self.changes.clear()
+
+    def write(self, cursor: Any, versions: bytes, feed: FeedWriter) -> None:
+        """Write the apply metadata and the change feed in the entries' transaction. Raises like write_applied()."""
+        write_applied(cursor, self.before, self.applied, versions)
+        if self._feed_begins_after:
+            feed.restart(cursor, self._feed_begins_after)
+        feed.write(cursor, self.applied.index, self.changes)
+
+    def changed(self, entry: Entry, header: ClientHeader, groups: list[Group]) -> None:
+        """Record the changes of `entry` for the change feed."""
+        command = self.commands[-1].command if header.kind == COMMAND else ""
+        self.changes.append(EntryChanges(entry.index, header.session, command, groups))
+
+    def fold(self, entry: Entry, result: Result, differences: bytes) -> None:
+        """Extend the running hash by `entry`."""
+        essence = running_hash.essence(entry.payload[0], result.status, result.result)
+        self.running_hash = running_hash.extend(self.running_hash, entry.index, result.status, essence, differences)
+        self.links.append(Link(entry.index, self.running_hash, differences, result.status != APPLIED))
+
+    def passed(self, entry: Entry) -> None:
+        """Advance past `entry`."""
+        cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
+        position, version = (entry.index, entry.term, entry.log_time), self.applied.feature_version
+        self.applied = Applied(cluster_id, *position, self.running_hash, sessions, version)
+
+
+def entries(batch: EntryBatch) -> Iterator[Entry]:
+    """Yield the entries of a batch. An object per entry is cheap compared with running a command."""
+    index = batch.first_index
+    for count, term, log_time in batch.runs:
+        start = index - batch.first_index
+        for payload in batch.payloads[start : start + count]:
+            yield Entry(index, term, log_time, payload)
+            index += 1
+
+
+def after_commit(
+    index: int, hooks: list[Callable[[], Any]], commands: list[CommandCall], is_leader: Callable[[], bool]
+) -> None:
+    """Run the on_commit hooks of the entries up to `index` and, on the leader, the on_leader effects.
+
+    Exceptions are only logged, because the entries have already been applied.
+    """
+    effects = [(f"an on_commit hook of entries up to {index}", hook) for hook in hooks]
+    if any(context.effects for context in commands) and is_leader():
+        effects += [
+            (f"on_leader of entry {context.index} ({context.command})", effect)
+            for context in commands
+            for effect in context.effects
+        ]
+    applying.command, applying.is_over = commands[-1] if commands else None, True
+    try:
+        for what, effect in effects:
+            try:
+                effect()
+            except Exception:  # project code
+                fields = log_fields("receiver_failed", about=what)
+                logger.exception("%s failed. Fix that code; the call will not be retried", what, extra=fields)
+    finally:
+        applying.command, applying.is_over = None, False
+    if effects:
+        _close_old_connections()
+
+
+def _close_old_connections() -> None:
+    """Treat the connections that project code has opened to other databases as Django does after a request.
+
+    This thread serves no requests, so it would otherwise keep using one after its server has restarted.
+    """
+    for connection in connections.all(initialized_only=True):
+        if not isinstance(connection, BackendPort) and not connection.in_atomic_block:  # a test's transaction is open
+            connection.close_if_unusable_or_obsolete()

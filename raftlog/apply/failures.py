@@ -1,0 +1,239 @@
+"""Classifies a failure as deterministic or specific to this node (rule: apply results).
+
+- Command: IntegrityError, DataError and any exception from the command's function. The changes are rolled back, every
+  node records the same failure, and the caller receives it.
+- Uncertain: any other rejection by the database, a missing module or file, RecursionError, SystemExit. Either the entry
+  or this host may be at fault, so the failure counts only if a majority hits it (rule: always a result).
+- Infrastructure: the database is locked, full or unreachable. Apply retries until it works.
+- Node: MemoryError, and disk or connection errors. Apply stops on this node.
+
+The functions take no lock and may be called from any thread.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+from django.db import DatabaseError, DataError, IntegrityError, InterfaceError, transaction, utils
+from django.db.utils import Error as DjangoDatabaseError
+
+from raftlog import exceptions
+from raftlog.conf import load_settings
+from raftlog.exceptions import ApplyStopped, CommandFailed, NotLeader, NotMigrated, NotProposed, SessionExpired
+from raftlog.raft.server.ports import REFUSED, Outcome
+from raftlog.utils.program import migrate_command, reword
+
+MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
+IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the command continued after a failed statement
+
+STOPPING: Final = (ApplyStopped, MemoryError, OSError)
+_BAD_PATH: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
+UNCERTAIN: Final = (RecursionError, ImportError, SystemExit, *_BAD_PATH)
+# Declaring one of these would turn a problem on this node into the command's result.
+NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceError)
+
+# SQLite reports these as OperationalError, although they depend only on the data and so are deterministic.
+SQLITE_DATA_ERRORS: Final = (
+    "integer overflow",
+    "malformed JSON",
+    "bad JSON path",
+    "JSON path error",
+    "JSON cannot hold BLOB values",
+    "LIKE or GLOB pattern too complex",
+    "string or blob too big",
+    "not authorized",
+)
+
+# The command refers to a table or column that doesn't exist.
+SQLITE_LACKS: Final = re.compile(r"no such (table|column): |table \S+ has no column named ")
+POSTGRESQL_LACKS: Final = ("42P01", "42703")  # undefined_table, undefined_column
+
+# The database's files are corrupt.
+SQLITE_DAMAGED: Final = (11, 26)  # SQLITE_CORRUPT, SQLITE_NOTADB
+POSTGRESQL_DAMAGED: Final = ("XX001", "XX002")  # data_corrupted, index_corrupted
+
+_DETERMINISTIC: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError, "DataError": DataError}
+_DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
+
+# Exceptions that commands declare, by the name under which they are recorded.
+# Only declare() adds to it, at import time. Any thread may read it without a lock.
+_declared: dict[str, type[Exception]] = {}
+
+_ADDRESS = re.compile(r"\b0x[0-9a-f]{6,}")
+_decoder = msgspec.msgpack.Decoder(tuple[str, str])
+
+
+class Blame(enum.Enum):
+    """The cause of a failure."""
+
+    COMMAND = "command"
+    UNCERTAIN = "uncertain"
+    INFRASTRUCTURE = "infrastructure"
+    NODE = "node"
+
+
+def blame(error: BaseException, declared: tuple[type[Exception], ...], driver_error: type[Exception]) -> Blame:
+    """Classify an exception from a command's function. `driver_error` is the database driver's base exception."""
+    if declared and isinstance(error, declared):
+        return Blame.COMMAND
+    if isinstance(error, UNCERTAIN):
+        return Blame.UNCERTAIN
+    if isinstance(error, STOPPING) or not isinstance(error, Exception):
+        return Blame.NODE
+    if not is_infrastructure(error, driver_error):
+        return Blame.COMMAND
+    return Blame.UNCERTAIN if is_refusal(error) else Blame.INFRASTRUCTURE
+
+
+def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bool:
+    """Whether a database error may be particular to this host. is_refusal() narrows it down."""
+    if isinstance(error, (IntegrityError, DataError, transaction.TransactionManagementError)):
+        return False
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
+    if not isinstance(cause, driver_error):  # raised by Django itself, for example if no row was updated
+        return False
+    if getattr(cause, "sqlstate", None) == IN_FAILED_TRANSACTION:
+        return False
+    if str(cause).startswith(SQLITE_DATA_ERRORS):
+        return False
+    # The command may have used a raw driver cursor, which bypasses Django's exception wrapping.
+    return not any(kind.__name__ in _DETERMINISTIC for kind in type(cause).__mro__)
+
+
+def lacks_schema(error: BaseException) -> bool:
+    """Whether a statement failed because a table or column is missing.
+
+    If migrations are replicated, every node has the same schema at a given entry and so fails in the same way. If each
+    host has its own schema, the failure is local and lasts until that host is migrated.
+    """
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
+    code = getattr(cause, "sqlstate", None)
+    return code in POSTGRESQL_LACKS if code else bool(SQLITE_LACKS.match(str(cause)))
+
+
+def is_deadlock(error: Exception) -> bool:
+    """Whether PostgreSQL ended a deadlock by failing this transaction."""
+    return getattr(error.__cause__, "sqlstate", None) == "40P01"
+
+
+def is_damage(error: Exception) -> bool:
+    """Whether the database's files are corrupt, in which case it must be rebuilt because retrying won't help."""
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
+    if getattr(cause, "sqlstate", None) in POSTGRESQL_DAMAGED:
+        return True
+    return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the higher bits are the extended error code
+
+
+# Refusals (rule: always a result). An error that is about the statement is the same on every host that has the same
+# schema and code, so it may become the result of the entry.
+
+# PostgreSQL: connection, conflict with another transaction, resources, operator, system, configuration, internal,
+# lock not available, read-only server.
+_HOST_ERRORS: Final = ("08", "40", "53", "57", "58", "F0", "XX", "55P03", "25006")
+# SQLite's primary codes: ERROR, TOOBIG, CONSTRAINT, MISMATCH, RANGE.
+_STATEMENT_ERRORS: Final = (1, 18, 19, 20, 25)
+# The drivers raise these themselves, without an error code, for example if a parameter is missing.
+_CALL_ERRORS: Final = ("ProgrammingError", "DataError", "NotSupportedError")
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Whether a database error is about the statement, and not about disk, memory, locks or the connection."""
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
+    if (code := getattr(cause, "sqlite_errorcode", None)) is not None:
+        return code & 0xFF in _STATEMENT_ERRORS
+    if (state := getattr(cause, "sqlstate", None)) is not None:
+        return not state.startswith(_HOST_ERRORS)
+    if type(cause).__name__ in _CALL_ERRORS:
+        return "closed database" not in str(cause)
+    return str(cause).startswith("Could not decode to UTF-8")
+
+
+def describe_refusal(error: Exception) -> str:
+    """Return the reason for an apply result: the name of Django's exception class, and the message."""
+    name = next(kind.__name__ for kind in type(error).__mro__ if hasattr(utils, kind.__name__))
+    return f"{name}: {error}"
+
+
+# Recorded failures
+
+
+def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exception], ...]:
+    """Register the exceptions that a command declares. Raises TypeError for any that can't be a command's result."""
+    declared = tuple(kinds)
+    for kind in declared:
+        if not isinstance(kind, type) or not issubclass(kind, Exception):
+            raise TypeError(f"{where}: raises=[…] must list subclasses of Exception, not {kind!r}")
+        is_database = issubclass(kind, DatabaseError) and not issubclass(kind, (IntegrityError, DataError))
+        if is_database or issubclass(kind, NOT_DECLARABLE) or kind is Exception:
+            raise TypeError(
+                f"{where}: {kind.__qualname__} cannot be declared, because it may occur on one node only. "
+                "Remove it from raises=[…]"
+            )
+        _declared[type_name(kind)] = kind
+    return declared
+
+
+def type_name(kind: type[BaseException]) -> str:
+    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def encode_failure(error: BaseException, declared: tuple[type[Exception], ...]) -> bytes:
+    """Encode (type name, message) identically on every node. A subclass of a declared exception takes its name."""
+    kind = type(error)
+    for base in kind.__mro__:
+        if base in declared or base in (IntegrityError, DataError):
+            kind = base
+            break
+        if base.__module__.partition(".")[0] in _DRIVERS and base.__name__ in _DETERMINISTIC:
+            kind = _DETERMINISTIC[base.__name__]
+            break
+    text = _ADDRESS.sub("0x…", str(error))
+    return msgspec.msgpack.encode((type_name(kind), text[:MAX_TEXT].encode(errors="replace").decode()))
+
+
+def decode_failure(result: bytes) -> Exception:
+    """The exception to raise at the caller for a recorded failure."""
+    name, text = _decoder.decode(result)
+    known: dict[str, type[Exception]] = {type_name(kind): kind for kind in (IntegrityError, DataError, NotMigrated)}
+    kind = _declared.get(name) or known.get(name)
+    if kind is None:
+        return CommandFailed(name.removeprefix("builtins."), text)
+    if kind is NotMigrated:  # the advice depends on the caller's settings, so it is not part of the result
+        return NotMigrated(reword(f"{text}; run `{migrate_command(load_settings().database)}`"))
+    return _make(kind, text)
+
+
+def _make(kind: type[Exception], text: str) -> Exception:
+    try:
+        return kind(text)
+    except TypeError:  # its __init__ takes other arguments, so bypass it
+        error = kind.__new__(kind, text)
+        error.args = (text,)
+        return error
+
+
+# Outcomes without a result
+
+SESSION_EXPIRED: Final = "SessionExpired"  # refused because its session is unknown or has expired
+REFUSED_OTHERWISE: Final = "Refused"
+
+
+def refusal_of(outcome: Outcome) -> tuple[str, str]:
+    """Return the (name, message) of a REFUSED, NOT_PROPOSED or UNKNOWN outcome, or defaults if it has none."""
+    if not outcome.result:
+        return SESSION_EXPIRED if outcome.status == REFUSED else "", "no reason was given"
+    return _decoder.decode(outcome.result)
+
+
+def proposal_failure(outcome: Outcome) -> Exception:
+    """The exception for an outcome REFUSED or NOT_PROPOSED."""
+    name, text = refusal_of(outcome)
+    if outcome.status == REFUSED:
+        return SessionExpired(f"{text}. Check the database for an earlier attempt before you retry")
+    kind = vars(exceptions).get(name, NotProposed)
+    is_known = isinstance(kind, type) and issubclass(kind, NotProposed) and kind is not NotLeader
+    return kind(text) if is_known else NotProposed(text)

@@ -1,0 +1,23 @@
+"""Checks on the calling thread's Django connection: whether a table exists and whether a transaction is open.
+
+This module has no models, because backends are imported before Django's apps are loaded.
+"""
+
+from __future__ import annotations
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from raftlog.apply.administration import administration_of
+
+
+def has_table(connection: BaseDatabaseWrapper, name: str) -> bool:
+    """Whether the connection sees a table of this name."""
+    return administration_of(connection).has_table(name)
+
+
+def is_inside_transaction(connection: BaseDatabaseWrapper) -> bool:
+    """Whether an atomic() block is open, other than those that Django's TestCase wraps around each test."""
+    if not connection.in_atomic_block:
+        return False
+    blocks = connection.atomic_blocks
+    return not blocks or not all(block._from_testcase for block in blocks)  # type: ignore[attr-defined]

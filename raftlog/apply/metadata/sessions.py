@@ -1,0 +1,239 @@
+"""Client sessions, which make each entry take effect exactly once (rule: applied once; dissertation section 6.3).
+
+Recent sessions and their results are stored in the apply metadata row, and the rest in the checkpoint (applied.py).
+
+Everything here is determined by the log alone: sessions expire by log time, and the limits are constants.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+import sys
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from django.apps import apps
+from django.core.management import get_commands
+
+from raftlog.apply.failures import REFUSED_OTHERWISE, SESSION_EXPIRED
+from raftlog.apply.metadata.applied import read_applied
+from raftlog.apply.transactions.fragments import EXPIRE, FRAGMENT_TABLE, FRAGMENT_TTL
+from raftlog.raft.consensus.entries import ClientHeader
+from raftlog.raft.server.ports import APPLIED, REFUSED, UNKNOWN, Outcome
+
+SESSION_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time without an entry, after which a session expires
+MAX_SESSIONS: Final = 16_384  # beyond this, the session that has been idle longest is evicted
+MAX_SEQUENCE: Final = 2**63 - 1  # what the databases can store
+MAX_RESULTS: Final = 65_536  # stored results of one session. Its client acknowledges those that it has received
+MAX_RECENT_BYTES: Final = 2_500  # beyond this, recent sessions move to the checkpoint, so the row fits in one page
+
+NONE_RESULT: Final = msgspec.msgpack.encode(None)
+# Each open session has a row. `opened_by` names its program and host, for display.
+SESSION_TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_clientsession (session {bytes} NOT NULL PRIMARY KEY, opened_index bigint NOT "
+    "NULL, last_log_time bigint NOT NULL, acknowledged_below bigint NOT NULL, opened_by text NOT NULL){options}",
+    "CREATE TABLE IF NOT EXISTS raftlog_sessionresult (session {bytes} NOT NULL, sequence bigint NOT NULL, status "
+    "smallint NOT NULL, entry_index bigint NOT NULL, result {bytes} NOT NULL, PRIMARY KEY (session, sequence))"
+    "{options}",
+    FRAGMENT_TABLE,
+)
+
+
+class Result(NamedTuple):
+    """How an entry ended. `at`: the index of the entry that had the effect."""
+
+    status: int
+    at: int
+    result: bytes
+
+
+class Session(msgspec.Struct, array_like=True):
+    """A process that proposes. Changes: Sessions.once()."""
+
+    opened_index: int
+    last_log_time: int  # of its newest entry; the session expires by it
+    acknowledged_below: int  # every lower sequence number was answered, and its result discarded
+    last_stored: int  # the checkpoint has no result of a higher sequence
+    results: dict[int, Result] = {}  # those since the checkpoint, by sequence; none is acknowledged
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(dict[bytes, Session]).decode
+
+
+class Sessions:
+    """The sessions as one database transaction sees and changes them, in its thread. A rollback drops this object.
+
+    `cursor` accepts Django's placeholders. `encoded` holds the recent sessions from the apply metadata row.
+    """
+
+    def __init__(self, cursor: Any, encoded: bytes) -> None:
+        self._cursor = cursor
+        # The sessions with an entry since the checkpoint. `encoded` mirrors them. Changes: once(), _checkpoint().
+        self.recent = _decode(encoded) if encoded else {}
+        self.encoded = encoded
+
+    def once(self, header: ClientHeader, log_time: int, run: Callable[[], Result]) -> Result:
+        """Return the result of `run()`, the stored result if the entry is a duplicate, or an unrecorded refusal.
+
+        If `run()` raises, no session is changed.
+        """
+        session_id, sequence = header.session, header.sequence
+        session = self.find(session_id)
+        if session is None or log_time - session.last_log_time > SESSION_TTL:
+            return refused("its session is unknown, or has expired", SESSION_EXPIRED)
+        if sequence > MAX_SEQUENCE:
+            return refused(f"sequence {sequence} is above {MAX_SEQUENCE}")
+        below = max(session.acknowledged_below, min(header.acknowledged_below, sequence))
+        if sequence < below:
+            return refused(f"sequence {sequence}, below {below}, was answered before and is forgotten")
+        result = self._result(session_id, session, sequence)
+        if result is None:
+            at_most = len(session.results) + max(session.last_stored + 1 - below, 0)
+            if at_most >= MAX_RESULTS and self.count_results(session_id, session, below) >= MAX_RESULTS:
+                result = refused(f"{MAX_RESULTS} results of its session are not acknowledged")
+            else:
+                result = session.results[sequence] = run()
+        if below > session.acknowledged_below:
+            session.results = {known: kept for known, kept in session.results.items() if known >= below}
+        session.last_log_time, session.acknowledged_below = log_time, below
+        self.recent[session_id] = session
+        self.encoded = _encode(self.recent)
+        if len(self.encoded) > MAX_RECENT_BYTES:
+            self._checkpoint()
+        return result
+
+    def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
+        """Apply an OPEN_SESSION entry. If the session is open already, only its `last_log_time` moves.
+
+        Expired sessions and fragments are also removed here, at an entry, so that it is the same on every node.
+        """
+        self._checkpoint()
+        self._remove("WHERE last_log_time < %s", log_time - SESSION_TTL)
+        self._cursor.execute(EXPIRE, [log_time - FRAGMENT_TTL])
+        known = self.find(session_id)
+        if known is None and self.count() >= MAX_SESSIONS:
+            self._remove("ORDER BY last_log_time, opened_index LIMIT 1")
+        self._cursor.execute(
+            "INSERT INTO raftlog_clientsession VALUES (%s, %s, %s, 0, %s)"
+            " ON CONFLICT (session) DO UPDATE SET last_log_time = excluded.last_log_time",
+            [session_id, index, log_time, program_of(program)],
+        )
+        return Result(APPLIED, known.opened_index if known else index, NONE_RESULT)
+
+    def set_time_back(self, log_time: int, by: int) -> None:
+        """Log time was set back by `by`, to `log_time`. The sessions keep their age."""
+        self._checkpoint()
+        sql = "UPDATE raftlog_clientsession SET last_log_time = last_log_time - %s WHERE last_log_time > %s"
+        self._cursor.execute(sql, [by, log_time])
+
+    # Queries
+
+    def find(self, session_id: bytes) -> Session | None:
+        if session_id in self.recent:
+            return self.recent[session_id]
+        rows = self._rows(
+            "SELECT opened_index, last_log_time, acknowledged_below, (SELECT coalesce(max(sequence), -1)"
+            " FROM raftlog_sessionresult WHERE session = s.session) FROM raftlog_clientsession s WHERE session = %s",
+            session_id,
+        )
+        return Session(*rows[0]) if rows else None
+
+    def outcome(self, key: bytes) -> Outcome | None:
+        """Return the outcome of the proposal with this key, or None if it wasn't applied or has been discarded."""
+        session, sequence = self.find(key[:16]), int.from_bytes(key[16:], "big")
+        if session is not None and sequence == 0:
+            return Outcome(key, APPLIED, session.opened_index, NONE_RESULT)
+        result = self._result(key[:16], session, sequence) if session else None
+        return Outcome(key, *result) if result else None
+
+    def outcome_after_snapshot(self, key: bytes) -> Outcome | None:
+        """Like outcome(), but UNKNOWN if the session is gone, because a refusal would imply that nothing was done."""
+        if any(key[16:]) and self.find(key[:16]) is None:
+            return Outcome(key, UNKNOWN, 0, refused("its session has ended while this node was behind").result)
+        return self.outcome(key)
+
+    def count(self) -> int:
+        return int(self._rows("SELECT count(*) FROM raftlog_clientsession")[0][0])
+
+    def count_results(self, session_id: bytes, session: Session, first: int) -> int:
+        """How many results the session has from the sequence `first` on."""
+        sql = "SELECT count(*) FROM raftlog_sessionresult WHERE session = %s AND sequence >= %s"
+        return int(self._rows(sql, session_id, first)[0][0]) + sum(known >= first for known in session.results)
+
+    def _result(self, session_id: bytes, session: Session, sequence: int) -> Result | None:
+        if session.acknowledged_below <= sequence <= session.last_stored:
+            sql = "SELECT status, entry_index, result FROM raftlog_sessionresult WHERE session = %s AND sequence = %s"
+            for status, index, result in self._rows(sql, session_id, sequence):
+                return Result(status, index, bytes(result))
+        return session.results.get(sequence)
+
+    # The tables
+
+    def _checkpoint(self) -> None:
+        """Move the recent sessions into the tables."""
+        recent, self.recent, self.encoded = self.recent.items(), {}, b""
+        self._cursor.executemany(
+            "UPDATE raftlog_clientsession SET last_log_time = %s, acknowledged_below = %s WHERE session = %s",
+            [(session.last_log_time, session.acknowledged_below, key) for key, session in recent],
+        )
+        self._cursor.executemany(
+            "DELETE FROM raftlog_sessionresult WHERE session = %s AND sequence < %s",
+            [(key, session.acknowledged_below) for key, session in recent],
+        )
+        self._cursor.executemany(
+            "INSERT INTO raftlog_sessionresult VALUES (%s, %s, %s, %s, %s)",
+            [(key, sequence, *result) for key, session in recent for sequence, result in session.results.items()],
+        )
+
+    def _remove(self, which: str, *parameters: int) -> None:
+        for table in ("raftlog_sessionresult", "raftlog_clientsession"):
+            sql = f"DELETE FROM {table} WHERE session IN (SELECT session FROM raftlog_clientsession {which})"
+            self._cursor.execute(sql, parameters)
+
+    def _rows(self, sql: str, *parameters: object) -> Any:
+        self._cursor.execute(sql, parameters)
+        return self._cursor.fetchall()
+
+
+@contextlib.contextmanager
+def read_sessions(connection: Any) -> Iterator[Sessions]:
+    """Yield the sessions in the database of a Django connection, for reading only."""
+    with connection.cursor() as cursor:
+        yield Sessions(cursor, read_applied(connection).sessions)
+
+
+def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:
+    """The proposing process adds the remedy to `text`: see failures.proposal_failure()."""
+    return Result(REFUSED, 0, msgspec.msgpack.encode((name, text)))
+
+
+# A human-readable description of the program that opened a session
+
+MAX_PROGRAM_BYTES: Final = 200
+
+
+def this_program() -> str:
+    """For example "manage.py runserver (process 4711) on web-1". Other arguments may be secrets."""
+    return _describe_program(tuple(sys.argv[:3]), os.getpid(), apps.apps_ready)
+
+
+@lru_cache(maxsize=1)
+def _describe_program(arguments: tuple[str, ...], pid: int, knows_commands: bool) -> str:
+    """This is cached, because every transaction and every applied batch names its program when it takes a lock."""
+    path = Path(arguments[0] if arguments else "")
+    words = [path.parent.name if path.name == "__main__.py" else path.name or "python"]
+    if knows_commands and (command := "".join(arguments[1:2])) in get_commands():
+        subcommand = arguments[2:3] if command == "raft" else []
+        words += [command, *(word for word in subcommand if not word.startswith("-"))]
+    return f"{' '.join(words)[:100]} (process {pid}) on {socket.gethostname()[:60]}"
+
+
+def program_of(body: bytes) -> str:
+    """The program that an entry names, as text that every database can store."""
+    return bytes(body[:MAX_PROGRAM_BYTES]).decode(errors="replace").replace("\0", "")

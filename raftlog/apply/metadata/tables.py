@@ -1,0 +1,142 @@
+"""Django models for raftlog's own tables in the replicated database, and the code that creates those tables.
+
+Migrations do not manage the apply metadata (applied.py). Each node creates those tables at startup, and the row records
+their version. IdempotencyKey is an ordinary model. The functions use the calling thread's connection.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import connections, models, router, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from raftlog.apply import features
+from raftlog.apply.administration import dialect_of
+from raftlog.apply.introspection import has_table
+from raftlog.apply.metadata.applied import ROW, SCHEMA_VERSION
+from raftlog.apply.metadata.sessions import SESSION_TABLES
+from raftlog.exceptions import ApplyStopped
+from raftlog.utils.program import migrate_command
+
+
+class NoRows(models.Manager[Any]):
+    """Hides the rows from code that iterates over all models, such as `dumpdata`. raftlog itself uses `objects`.
+
+    Loading a fixture of this table would overwrite the target database's applied index, and `dumpdata` would fail if no
+    node had created the tables.
+    """
+
+    def get_queryset(self) -> models.QuerySet[Any]:
+        return super().get_queryset().none()
+
+
+class AppliedIndex(models.Model):
+    """A single row with this database's log position. Every apply transaction updates it."""
+
+    # Always 1. Replicated.
+    id: models.SmallIntegerField[int, int] = models.SmallIntegerField(primary_key=True)
+    # Version of raftlog's tables. It never changes: a node refuses tables of another version.
+    schema_version: models.IntegerField[int, int] = models.IntegerField()
+    # The cluster whose log this is, 32 hex digits; "" before the first configuration entry. Replicated.
+    cluster_id: models.CharField[str, str] = models.CharField(max_length=32)
+    # Index of the last entry applied, and its term; 0 before the first. Replicated.
+    applied_index: models.BigIntegerField[int, int] = models.BigIntegerField()
+    applied_term: models.BigIntegerField[int, int] = models.BigIntegerField()
+    # Log time of that entry, microseconds since the epoch. Replicated.
+    log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
+    # The running hash at that entry (running_hash.py). Replicated.
+    fingerprint: models.BinaryField[bytes, bytes] = models.BinaryField()
+    # How this database differs from that of the cluster's majority; "": no difference is known. Node-local.
+    diverged: models.TextField[str, str] = models.TextField()
+    # The cluster's feature version as of that entry (features.py). Replicated.
+    feature_version: models.IntegerField[int, int] = models.IntegerField()
+
+    # The first manager is the default, which `dumpdata` uses. `dumpdata --all` uses the base manager.
+    no_rows = NoRows()
+    objects: models.Manager[Any] = models.Manager()
+
+    class Meta:
+        app_label = "raftlog"
+        managed = False
+        base_manager_name = "no_rows"
+        verbose_name_plural = "applied index"
+
+    def __str__(self) -> str:
+        return f"index {self.applied_index} of term {self.applied_term}"
+
+
+class IdempotencyKey(models.Model):
+    """An operation performed under an idempotency key. A retry gets the same result (idempotency.py).
+
+    This is an ordinary replicated table, created by a migration, because transactions insert rows too.
+    """
+
+    # A hash of the scope and key, as 32 hex digits.
+    id: models.CharField[str, str] = models.CharField(primary_key=True, max_length=32)
+    # Scope and key, as the caller gave them.
+    scope: models.CharField[str, str] = models.CharField(max_length=200)
+    key: models.CharField[str, str] = models.CharField(max_length=200)
+    # Digest of the operation and its arguments. Another operation must not use the same key.
+    digest: models.BinaryField[bytes, bytes] = models.BinaryField(max_length=16)
+    # Index of the command's entry; 0 for a transaction, which does not know its own.
+    index: models.BigIntegerField[int, int] = models.BigIntegerField(db_column="entry_index")
+    # Log time, microseconds since the epoch: of the command, or of the state that the transaction saw.
+    log_time: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
+    # The result of the operation, encoded.
+    result: models.BinaryField[bytes, bytes] = models.BinaryField()
+
+    class Meta:
+        app_label = "raftlog"
+
+    def __str__(self) -> str:
+        return f"{self.scope} {self.key}".strip()
+
+
+def ensure_tables(alias: str) -> None:
+    """Create any of raftlog's tables that are missing, in a transaction.
+
+    Raises ApplyStopped if they require another version of raftlog.
+    """
+    connection = connections[alias]
+    with transaction.atomic(using=alias), connection.cursor() as cursor:
+        for statement in (*ROW, *SESSION_TABLES):
+            cursor.execute(statement.format(**dialect_of(connection.vendor)))
+        cursor.execute("SELECT schema_version FROM raftlog_appliedindex")
+        if (row := cursor.fetchone())[0] != SCHEMA_VERSION:
+            raise ApplyStopped(
+                f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, but this release requires "
+                f"{SCHEMA_VERSION}; install the version of raftlog that created them"
+            )
+        cursor.execute("SELECT feature_version FROM raftlog_appliedindex")
+        if text := features.refusal(f"DATABASES[{alias!r}]", cursor.fetchone()[0]):
+            raise ApplyStopped(text)
+
+
+def has_tables(connection: BaseDatabaseWrapper) -> bool:
+    """Whether a node has created raftlog's tables in this database."""
+    return has_table(connection, "raftlog_clientsession")
+
+
+def require_table(model: type[models.Model], what: str, alias: str = "") -> None:
+    """Fail a command with LookupError if the table is missing. This is deterministic, as the schema is replicated.
+
+    Apply cannot wait for the table, because only a later entry can create it.
+    """
+    connection = connections[alias or router.db_for_write(model)]
+    if not has_table(connection, model._meta.db_table):
+        advice = f"run `{migrate_command(connection.alias)}`"
+        raise LookupError(f"there is no table for {what} in the replicated database: {advice}")
+
+
+def read_diverged(connection: BaseDatabaseWrapper) -> str:
+    """How this database differs from the majority's; "": no difference is known."""
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT diverged FROM raftlog_appliedindex WHERE id = 1")
+        return str(cursor.fetchone()[0])
+
+
+def write_diverged(connection: BaseDatabaseWrapper, text: str) -> None:
+    """Persist the divergence across restarts. It is stored in the database, so a rebuilt database starts clean."""
+    with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
+        cursor.execute("UPDATE raftlog_appliedindex SET diverged = %s WHERE id = 1", [text])

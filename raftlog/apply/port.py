@@ -1,0 +1,242 @@
+"""The interface that raftlog requires of a database backend, beyond Django's own.
+
+The backends in `raftlog.backends` derive from TransactionPort and BackendPort, and override what their database needs.
+`port_of(connection)` returns the port of the replicated database's connection.
+
+This module has no models, because backends are imported before Django's apps are loaded.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import enum
+from contextlib import AbstractContextManager
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import ImproperlyConfigured
+
+from raftlog.apply.metadata.changes import Group
+from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.fingerprint import Unhashed
+from raftlog.apply.transactions.write_set import CommandResult, UpkeepStatement, WriteSet
+
+if TYPE_CHECKING:
+    from raftlog.apply.transactions.applier import BaseApplier
+
+
+class Mode(enum.Enum):
+    """How the entries of one transaction are run."""
+
+    TOGETHER = "together"  # without savepoints
+    GUARDED = "guarded"  # each in a savepoint
+    ALONE = "alone"  # a single entry, because the commit decides its result
+
+
+class RetryBatch(Exception):
+    """Raised inside an apply transaction to roll it back and retry its entries in `mode`.
+
+    For Mode.ALONE the earlier entries are committed instead, so the entry that raises it must not have changed
+    anything. The same holds for Mode.TOGETHER, which only asks for another transaction.
+    """
+
+    def __init__(self, mode: Mode) -> None:
+        self.mode = mode
+        super().__init__(mode)
+
+
+class TransactionPort:
+    """Applies transactions to one connection, and captures the changes of commands. See BackendPort.apply_port().
+
+    A command's changes are not proposed, but certification, fingerprints and the change feed still need them.
+    Called by the connection's thread, inside an apply transaction. `transaction` is the connection's BaseTransaction.
+    """
+
+    # Whether a command's entry only queues it, for the primary to run (rule: queued commands).
+    queues_commands = False
+
+    def __init__(self, transaction: Any) -> None:
+        self._transaction = transaction
+        self.applier: BaseApplier = transaction.applier
+
+    def waits_for(self) -> str:
+        """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
+        return ""
+
+    def short_transaction(self, mode: Mode) -> AbstractContextManager[Any] | None:
+        """Return a transaction for entries that run no project code and change no schema, or None if unsupported.
+
+        It yields a cursor for raftlog's own tables that accepts Django's placeholders.
+        """
+        raise NotImplementedError
+
+    def queue_command(self, cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> None:
+        """If `queues_commands`, queue a command's entry, unless an earlier entry of the same proposal has."""
+        raise NotImplementedError
+
+    def take_command_result(self) -> CommandResult | None:
+        """Return and clear the result of the queued command whose changes the last entry has applied."""
+        return None
+
+    def primary_epoch(self) -> int:
+        """PostgreSQL: return the epoch in which this host is the primary after the entries so far, or 0."""
+        return 0
+
+    def may_commit_later(self) -> bool:
+        """PostgreSQL: whether queries already see the effects of the entries so far, and none waits for the commit."""
+        return False
+
+    def close_gate(self) -> None:
+        """PostgreSQL: end this primary's transactions, and admit no more. Called between apply transactions."""
+
+    def end_short_transactions(self) -> None:
+        """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
+
+    def foreign_keys_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
+        """Configure foreign key enforcement around the transaction of an entry that is applied alone."""
+        return contextlib.nullcontext()
+
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
+        """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
+        raise NotImplementedError
+
+    def record(self, index: int) -> None:
+        """Attribute the rows changed since the last call to the command at `index`."""
+
+    def close_versions(self, index: int) -> bytes:
+        """Return the row and table versions for the apply metadata after the last entry, `index`."""
+        with self._transaction.internal():
+            return bytes(self.applier.versions.close(index))
+
+    def take_effects(self) -> tuple[bytes, list[Group]]:
+        """Return and clear the last entry's running_hash.encode_differences() and its changes for the feed."""
+        effects, self.applier.effects = self.applier.effects, (b"", [])
+        return effects
+
+    def take_unhashed(self) -> Unhashed:
+        """Return and clear the tables that entries have left unhashed, or whose checksums they have completed."""
+        found, self.applier.versions.unhashed = self.applier.versions.unhashed, {}
+        return found
+
+    def take_upkeep(self) -> list[UpkeepStatement]:
+        """Return and clear the statements that the applied entries want run in the background."""
+        statements, self.applier.upkeep = self.applier.upkeep, []
+        return statements
+
+    def release_space(self) -> None:
+        """Shrink files that have grown only temporarily. Called often, between transactions."""
+
+    def was_changed_elsewhere(self) -> bool:
+        """Whether another connection has committed since the last call. The first call may return True."""
+        raise NotImplementedError
+
+
+class BatchGuard:
+    """Finds the commands whose result is only known at commit, so that they cannot share an apply transaction.
+
+    This class finds none, which suits an engine that only queues commands. Methods raise the driver's errors.
+    """
+
+    can_batch = True  # whether entries may share the current transaction; begin() sets it
+
+    def connected(self) -> None:
+        """Called after each connect, outside a transaction."""
+
+    def begin(self, *, has_commands: bool = True) -> bool:
+        """Called at the start of each transaction. Returns False if the guard needs a new connection."""
+        return True
+
+    def check_entry(self) -> bool:
+        """Return whether the last entry may have violated a foreign key, which only its own commit can tell."""
+        return False
+
+    def has_missed(self) -> bool:
+        """Called before the commit. Returns whether an entry changed the schema, leaving the guard out of date."""
+        return False
+
+
+class BackendPort:
+    """One thread's connection to a database."""
+
+    def batch_guard(self) -> BatchGuard:
+        """Return a guard for the apply thread's connection, which lasts across reconnects."""
+        return BatchGuard()
+
+    def configure_for_apply(self) -> None:
+        """Called after the apply thread has connected. Raises Django's database errors."""
+        raise NotImplementedError
+
+    def has_open_transaction(self) -> bool:
+        """Return False if the database has rolled back by itself, as after RAISE(ROLLBACK) in a trigger on SQLite."""
+        return True
+
+    def applying(self) -> AbstractContextManager[Any]:
+        """Within this context the connection applies the log, so its writes are committed locally."""
+        raise NotImplementedError
+
+    def apply_port(self) -> TransactionPort:
+        """Like applying(), but for as long as this connection is open. Used by the apply thread."""
+        raise NotImplementedError
+
+    def begin_filling(self) -> None:
+        """The node is about to open its database. Applications may not open a new file before end_filling()."""
+
+    def end_filling(self) -> None:
+        """Applications may open the database."""
+
+    def is_filling(self) -> bool:
+        """Whether applications are still kept from opening the database."""
+        return False
+
+    def host_write_lock(self) -> AbstractContextManager[None]:
+        """Within this context no other connection on this host can write. This connection must be closed."""
+        return contextlib.nullcontext()
+
+    def unblocking(self, raw: Any) -> AbstractContextManager[None]:
+        """Within this context, application transactions that block the driver connection `raw` are cancelled."""
+        return contextlib.nullcontext()
+
+    def begin_consistent(self, raw: Any) -> None:
+        """PostgreSQL: begin a read-only transaction on `raw` whose rows are exactly those of its applied index."""
+        raw.execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
+
+    def end_transactions(self, raw: Any) -> None:
+        """PostgreSQL: if this server was the primary, roll back its transactions before a snapshot is installed."""
+
+    def note_replaced(self, raw: Any) -> None:
+        """PostgreSQL: called in the transaction that installs a snapshot, before it commits."""
+
+    def node_parameters(self) -> dict[str, Any]:
+        """Return the parameters that replace those of DATABASES on the node's own connections."""
+        return {}
+
+    def site_role(self, raw: Any) -> str:
+        """PostgreSQL: return the role under which the project's statements run. `raw` is a connection of the node."""
+        raise NotImplementedError
+
+    def pooler_problem(self) -> str:
+        """Return why the node cannot get sessions of its own with this connection's database, or ""."""
+        return ""
+
+    def table_reader(self) -> Any:
+        """Return a fingerprints.differences.TableReader with its own connection."""
+        raise NotImplementedError
+
+    def fetch_open_results(self) -> None:
+        """Fetch the rest of every open result, so that the next query reads the newest state."""
+
+    def rule_out_conflicts(self) -> None:
+        """Take the locks that an optimistic transaction has gone without, or raise its conflict now."""
+
+    def may_have_snapshot(self) -> bool:
+        """Return False if the open transaction has certainly not chosen the state that it reads yet."""
+        return True
+
+
+def port_of(connection: Any) -> BackendPort:
+    """Return the port of `connections[alias]`. Raises ImproperlyConfigured unless it has a raftlog ENGINE."""
+    if not isinstance(connection, BackendPort):
+        raise ImproperlyConfigured(
+            f"DATABASES[{connection.alias!r}] has the ENGINE {connection.settings_dict['ENGINE']}, which cannot be "
+            "replicated. Set it to raftlog.backends.sqlite3 or raftlog.backends.postgresql"
+        )
+    return connection

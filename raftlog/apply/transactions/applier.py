@@ -1,0 +1,197 @@
+"""Applies transactions and schema changes to a database: certifies each at its index, then writes its rows in order.
+
+`BaseApplier.apply` runs inside the caller's open transaction, which may contain other entries. The result depends only
+on the state that earlier entries left, never on a setting. An entry whose result is not APPLIED changes nothing.
+
+An applier has no lock, and is used only by its connection's thread.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager
+from typing import Any, Final
+
+from raftlog.apply.administration import dialect_of
+from raftlog.apply.metadata.changes import Group
+from raftlog.apply.port import Mode, RetryBatch
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.apply.transactions.fragments import FRAGMENT_TABLE, FragmentStore
+from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable
+from raftlog.apply.transactions.versions import BaseVersions
+from raftlog.apply.transactions.well_formed import check_values, check_write_set
+from raftlog.apply.transactions.write_set import (
+    FAST_PATH,
+    FORMAT,
+    HAS_REPLAYS,
+    Captured,
+    UpkeepStatement,
+    WriteSet,
+    decode_write_set,
+)
+from raftlog.exceptions import InvalidEntry, MalformedEntry
+
+# What Python raises for a value of the wrong shape, but also for a bug in this release.
+_UNEXPECTED: Final = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    LookupError,
+    TypeError,
+    ValueError,
+    UnsupportedTable,
+)
+
+
+class BaseApplier(ABC):
+    """Applies transaction and schema entries through one connection. Each backend has a subclass."""
+
+    entry_class: Callable[[Any, int, WriteSet], Any]  # see TransactionEntry
+
+    def __init__(self, cursor: Any, schema: Any, rows: Any, versions: BaseVersions, **reading: Any) -> None:
+        self.cursor, self.connection = cursor, cursor.connection
+        self.schema, self.rows, self.versions = schema, rows, versions
+        self.fragments = FragmentStore(cursor, versions.own, versions.placeholder, **reading)
+        self.log_time = 0  # that of the entry, if a node applies it. The backend's port sets it
+        # These describe the last entry (see the methods of TransactionPort). apply() sets them.
+        # record_captured() also sets `effects`, and the backend's port clears it.
+        self.effects: tuple[bytes, list[Group]] = b"", []
+        # Why it was rejected, unless an entry since its base explains that. This database, or the one where the
+        # transaction ran, then doesn't match the log.
+        self.unexplained: Unexplained | None = None
+        self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
+        self.has_replayed = False  # whether it ran a large statement, whose result the other hosts must confirm
+        self.has_origin = False  # whether PostgreSQL's primary has run it
+
+    @property
+    def applied_index(self) -> int:
+        return self.versions.positions().applied
+
+    def create_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
+        """Create the tables that an applier needs, in the caller's transaction. See BaseVersions.make_tables()."""
+        self.cursor.execute(FRAGMENT_TABLE.format(**dialect_of(self.versions.vendor)))
+        self.versions.make_tables(fingerprints)
+
+    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> ApplyResult:
+        """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
+
+        InvalidEntry leaves no change. After RetryBatch or a driver error, the caller must roll back.
+        """
+        check_write_set(write_set, self.versions.vendor)
+        self.versions.open()
+        self.prepare()
+        self.effects, self.unexplained = (b"", []), None
+        self.has_origin = write_set.origin is not None
+        self.has_replayed = bool(write_set.flags & HAS_REPLAYS)
+        if write_set.fragments is None:
+            return self._apply(index, write_set, mode)
+        try:
+            whole = self.fragments.assemble(write_set.fragments)
+            check_write_set(whole, self.versions.vendor)
+        except Refused as refused:
+            apply_result = refused.apply_result
+        except MalformedEntry as error:
+            apply_result = self.malformed(error)
+        else:
+            apply_result = self._apply(index, whole, mode)
+        self.prepare()
+        self.fragments.delete(write_set.fragments.stream)
+        return apply_result
+
+    def malformed(self, error: MalformedEntry, *, is_certain: bool = True) -> ApplyResult:
+        """Return the result of an entry that cannot be applied. If that `is_certain`, no host has to ask the others."""
+        self.effects, self.has_replayed = (b"", []), False
+        self.unexplained = None if is_certain else Unexplained("", None, str(error), is_refusal=True)
+        return ApplyResult(ApplyStatus.REFUSED, f"DatabaseError: {error}")
+
+    def _run(self, entry: Any, write_set: WriteSet) -> ApplyResult:
+        """An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries)."""
+        try:
+            apply_result: ApplyResult = entry.run()
+        except _UNEXPECTED as error:
+            check_values(write_set, self.versions.vendor, self.schema.find)
+            raise InvalidEntry(
+                f"this version of raftlog fails on a transaction with {error!r}. Report this as a bug, and install a "
+                "version that can apply it"
+            ) from error
+        return apply_result
+
+    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
+        entry = self.entry_class(self, index, write_set)
+        saved = None if mode is Mode.TOGETHER else self.versions.savepoint()
+        if saved:
+            self.cursor.execute("SAVEPOINT raftlog_entry")
+
+        try:
+            apply_result = self._run(entry, write_set)
+        except MalformedEntry as error:
+            self._roll_back(saved)
+            # The primary commits its transaction without reading the steps.
+            apply_result = self.malformed(error, is_certain=not self.has_origin)
+        except InvalidEntry:
+            self._roll_back(saved)  # so that the entries before it can be committed
+            raise
+        except (Refused, self.connection.Error) as error:
+            apply_result = error.apply_result if isinstance(error, Refused) else self.apply_result_of(error)
+            if saved or entry.is_certified:  # only then may it have changed rows
+                self._roll_back(saved)
+            if apply_result.kind is ApplyStatus.REFUSED:
+                self.unexplained = Unexplained("", None, str(error), is_refusal=True)
+            # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
+            elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_PATH:
+                self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
+        else:
+            self.effects, self.unexplained = entry.finish(), entry.other_rows()
+        if saved:
+            self.cursor.execute("RELEASE raftlog_entry")
+        return apply_result
+
+    def _roll_back(self, saved: Any) -> None:
+        """Undo the entry. Without a savepoint, the whole batch has to be applied again."""
+        if not saved:
+            raise RetryBatch(Mode.GUARDED)
+        self.undo()
+        self.versions.restore(saved)
+
+    def record_captured(
+        self, index: int, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
+    ) -> None:
+        """Update versions and fingerprints for the rows that a command has changed through this connection."""
+        self.versions.open()
+        entry = self.entry_class(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
+        has_statements = entry.captured(changes, table_schemas)
+        entry.record()
+        if has_statements:
+            self.prepare()
+            entry.record_schema({})
+        self.effects = entry.finish()
+
+    def apply_alone(self, index: int, body: bytes | WriteSet) -> ApplyResult:
+        """Apply an entry without a node, in a transaction of its own."""
+        write_set = decode_write_set(body) if isinstance(body, bytes) else body
+        try:
+            with self.transaction_for(write_set):
+                apply_result = self.apply(index, write_set)
+                self.versions.write(self.versions.close(index))
+        except BaseException:
+            self.versions.forget()
+            self.schema.forget()
+            raise
+        return apply_result
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Bring the connection's settings and `schema` up to date before an entry."""
+
+    @abstractmethod
+    def undo(self) -> None:
+        """Roll back to the savepoint raftlog_entry."""
+
+    @abstractmethod
+    def apply_result_of(self, error: Any) -> ApplyResult:
+        """Convert a driver error into the result that every node reaches, or re-raise it if it is not deterministic."""
+
+    @abstractmethod
+    def transaction_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
+        """Open a transaction for this entry alone."""

@@ -1,0 +1,52 @@
+"""A table's fingerprint is one number that summarizes all its rows, in any order (rule: fingerprints).
+
+It is the sum of the row hashes, modulo 2**128. Apply keeps it current by subtracting the hash of each old row and
+adding that of each new one, and a full scan verifies it. The functions are stateless.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, NamedTuple
+
+from raftlog.apply.transactions.write_set import HASH_BYTES, row_hash
+
+MODULUS: Final = 1 << (8 * HASH_BYTES)
+EMPTY: Final = bytes(HASH_BYTES)
+
+
+class Remainder(NamedTuple):
+    """The sum of a table's rows minus its fingerprint.
+
+    If the table is unhashed, this is a constant for as long as `since`, an entry's index, stays the same. Otherwise
+    `since` is 0 and nothing should remain.
+    """
+
+    since: int
+    sum: bytes
+
+    @property
+    def is_edit(self) -> bool:
+        return not self.since and self.sum != EMPTY
+
+
+# For the background scan: table -> the Remainder that an entry has established, or (since, None) if none has yet.
+Unhashed = dict[str, tuple[int, bytes | None]]
+
+
+def row_number(row: Sequence[Any]) -> int:
+    """Return a row's hash as the number that it adds to its table's fingerprint."""
+    return int.from_bytes(row_hash(row), "big")
+
+
+def as_sum(total: int) -> bytes:
+    """Convert a sum of row numbers to the form in which it is stored and compared."""
+    return (total % MODULUS).to_bytes(HASH_BYTES, "big")
+
+
+def sum_of(rows: Iterable[Sequence[Any]]) -> bytes:
+    return as_sum(sum(map(row_number, rows)))
+
+
+def add(fingerprint: bytes, difference: int) -> bytes:
+    return as_sum(int.from_bytes(fingerprint, "big") + difference)

@@ -1,0 +1,231 @@
+"""Turns a transaction's captured changes into the steps of its write set (rule: order of changes)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from operator import length_hint
+from typing import Any, Final
+
+from raftlog.apply.transactions.fragments import Parts, encode_part
+from raftlog.apply.transactions.spool import Spool
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.write_set import (
+    DELETE,
+    HAS_NOTIFICATIONS,
+    HAS_REPLAYS,
+    HAS_STATEMENTS,
+    INSERT,
+    Addition,
+    Assigned,
+    Captured,
+    Deletes,
+    Inserts,
+    Notifications,
+    Replay,
+    SearchPath,
+    SequencePositions,
+    SequenceSet,
+    Statement,
+    Step,
+    Updates,
+    VirtualWrite,
+    is_same,
+    row_hash,
+)
+
+PART_BYTES: Final = 2 << 20  # the memory that the changes of one part take, by size_of()
+
+
+def size_of(change: Captured) -> int:
+    """Estimate the bytes that a change takes in memory, without copying its values."""
+    if isinstance(change, tuple):
+        return sum(map(length_hint, change[2]), 32 * len(change[2]))
+    return len(encode_part(change))
+
+
+def columns_to_set(table_schema: TableSchema, values: Sequence[Any]) -> tuple[int, ...]:
+    """Return the columns to set when redoing an update: the changed ones, and any needed to fire the same triggers."""
+    width = len(table_schema.columns)
+    changed = {position for position in range(width) if not is_same(values[position], values[width + position])}
+    if isinstance(values, Assigned):
+        changed |= values.columns
+    if not changed and table_schema.watched is not None:  # `UPDATE … SET a = a` is used to refill an index
+        changed = {max(set(range(width)) - table_schema.watched, default=0)}
+    return tuple(sorted(changed))
+
+
+class StepBuilder:
+    """Turns captured changes into steps by grouping consecutive changes, hashing old rows and merging updates.
+
+    An update is merged into an earlier change of the same row unless it changes a key or unique column, where order
+    matters (rule: order of changes). The steps of a large transaction are encoded part by part, and nothing is merged
+    across parts. Only the committing thread uses a builder.
+    """
+
+    def __init__(self, table_schemas: Mapping[int, TableSchema]) -> None:
+        self._table_schemas = table_schemas  # by capture's numbers
+        self._numbers: dict[int, int] = {}  # capture's number -> position in tables
+        self.tables: list[tuple[str, bytes]] = []
+        self.steps: list[Step] = []  # of the current part
+        self._size = 0  # of the changes in `steps`
+        self.parts = Spool()  # the earlier parts, encoded
+        self.flags = 0  # for the write set
+        self.read_tables: set[str] = set()  # those that replayed statements depend on
+        # (table, key) -> the last change of the row, if a later update may be merged into it
+        self._mergeable: dict[tuple[Any, ...], tuple[tuple[int, ...] | None, list[Any]]] = {}
+        # (table, key) of each row that this write set has changed. Its next change needs no hash of the old row.
+        self._touched: set[tuple[Any, ...]] = set()
+        self.changes_anything = False  # False if every update set existing values, so no entry is needed
+
+    def add_all(self, captured: Iterable[Captured]) -> None:
+        for change in captured:
+            if self._size > PART_BYTES:
+                self._end_part()
+            self._size += size_of(change)
+            if isinstance(change, tuple):
+                self._add_row(*change)
+            elif isinstance(change, VirtualWrite):
+                self._write_virtual(change)
+            else:
+                self._add_step(change)
+
+    def all_steps(self) -> list[Step]:
+        """Return the steps for the write set. Call this after add_all()."""
+        if not self.parts:
+            return self.steps
+        if self.steps:
+            self._end_part()
+        return Parts(self.parts.__getitem__, len(self.parts), self.parts.size)  # type: ignore[return-value]
+
+    def _end_part(self) -> None:
+        """A row that changes again in a later part gets the hash of the image that this part has written."""
+        self.parts.append(encode_part(self.steps))
+        self.steps, self._size = [], 0
+        self._mergeable.clear()
+        self._touched.clear()
+
+    def _add_row(self, operation: int, number: int, values: tuple[Any, ...]) -> None:
+        table_schema = self._table_schemas[number]
+        table = self.table(number)
+        if operation == INSERT:
+            self._insert(table, table_schema, values)
+        elif operation == DELETE:
+            self._delete(table, table_schema, values)
+        else:
+            self._update(table, table_schema, values)
+        if table_schema.watched is not None:  # a trigger has seen all rows as they are now
+            self._mergeable.clear()
+
+    def _add_step(
+        self, step: Statement | SequenceSet | SequencePositions | Notifications | SearchPath | Replay | Addition
+    ) -> None:
+        # Never merge across a statement. Rows that this write set wrote still need no hash.
+        self._mergeable.clear()
+        self.steps.append(step)
+        self.changes_anything |= not isinstance(step, SearchPath)
+        if isinstance(step, Statement):
+            self.flags |= HAS_STATEMENTS
+        elif isinstance(step, Replay):
+            self.flags |= HAS_REPLAYS
+            self.read_tables.update(step.reads, [step.table])
+            self._name_table(step.table)
+        elif isinstance(step, Notifications):
+            self.flags |= HAS_NOTIFICATIONS
+        elif isinstance(step, Addition):
+            self._name_table(step.table)
+
+    def _name_table(self, name: str) -> None:
+        """List a table that a statement writes to, so that certification checks whether its schema has changed."""
+        if (name, b"") not in self.tables:
+            self.tables.append((name, b""))
+
+    def _write_virtual(self, change: VirtualWrite) -> None:
+        """Stop merging here, because the statement may read rows of this write set as they were when it ran."""
+        self._mergeable.clear()
+        self.changes_anything = True
+        last = self.steps[-1] if self.steps else None
+        if isinstance(last, VirtualWrite) and (last.sql, last.settings) == (change.sql, change.settings):
+            last.runs += change.runs
+            return
+        self.steps.append(VirtualWrite(change.table, change.sql, list(change.runs), change.settings))
+        self._name_table(change.table)
+
+    def table(self, number: int) -> int:
+        position = self._numbers.get(number)
+        if position is None:
+            position = self._numbers[number] = self.table_of(self._table_schemas[number])
+        return position
+
+    def table_of(self, table_schema: TableSchema) -> int:
+        """Return the position of a table in `tables`, adding it if necessary."""
+        described = (table_schema.name, table_schema.digest)
+        if described not in self.tables:
+            self.tables.append(described)
+        return self.tables.index(described)
+
+    def _hash_of(self, row: tuple[Any, ...], image: Sequence[Any]) -> bytes:
+        if row in self._touched:
+            return b""
+        self._touched.add(row)
+        return row_hash(image)
+
+    def _insert(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
+        self.changes_anything = True
+        row = (table, table_schema.key_of(values))
+        self._touched.add(row)
+        image = list(values)
+        self._mergeable[row] = (None, image)
+        last = self.steps[-1] if self.steps else None
+        if type(last) is Inserts and last.table == table:
+            last.rows.append(image)
+        else:
+            self.steps.append(Inserts(table, [image]))
+
+    def _delete(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
+        self.changes_anything = True
+        key = table_schema.key_of(values)
+        row = (table, key)
+        self._mergeable.pop(row, None)
+        change = [*key, self._hash_of(row, values)]
+        last = self.steps[-1] if self.steps else None
+        if type(last) is Deletes and last.table == table:
+            last.rows.append(change)
+        else:
+            self.steps.append(Deletes(table, [change]))
+
+    def _update(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
+        width = len(table_schema.columns)
+        old, new = values[:width], values[width:]
+        changed = columns_to_set(table_schema, values)
+        if changed:
+            self.changes_anything = True
+        key = table_schema.key_of(old)
+        row = (table, key)
+        if table_schema.unique.isdisjoint(changed):
+            if self._merge(row, changed, new):
+                return
+        elif not set(table_schema.key).isdisjoint(changed):
+            self._mergeable.pop(row, None)
+        change = [*key, self._hash_of(row, old), *(new[position] for position in changed)]
+        new_row = (table, table_schema.key_of(new))
+        self._touched.add(new_row)
+        self._mergeable[new_row] = (changed, change)
+        last = self.steps[-1] if self.steps else None
+        if type(last) is Updates and last.table == table and last.columns == list(changed):
+            last.rows.append(change)
+        else:
+            self.steps.append(Updates(table, list(changed), [change]))
+
+    def _merge(self, row: tuple[Any, ...], changed: tuple[int, ...], new: Sequence[Any]) -> bool:
+        earlier = self._mergeable.get(row)
+        if earlier is None:
+            return False
+        columns, change = earlier
+        if columns is None:  # an insert: its image holds every column
+            for position in changed:
+                change[position] = new[position]
+            return True
+        if columns != changed:
+            return False
+        change[len(change) - len(changed) :] = [new[position] for position in changed]
+        return True

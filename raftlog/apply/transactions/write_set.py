@@ -1,0 +1,437 @@
+"""The body of a transaction's entry: its row changes, and the state that it is based on.
+
+A write set is encoded as msgpack arrays without field names. On SQLite its `steps` preserve the order of capture, so
+that, for example, two unique values that were swapped through NULL can be swapped again. On PostgreSQL they hold the
+net changes. Changes of the same kind to one table share a step, so a bulk insert costs little more than its values.
+
+A row's hash is the 16-byte BLAKE2b of its image as a msgpack array, with integers in their shortest form and 64-bit
+floats. Test vectors are in tests/apply/transactions/test_write_set.py.
+
+Rules: bounded messages, certification, order of changes, net changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Any, Final, get_args
+
+import msgspec
+
+from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
+from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
+
+FORMAT: Final = 1
+HASH_BYTES: Final = 16
+
+# Flags of a write set
+FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
+SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
+FAST_PATH: Final = 4  # did not run before, so new rows have no keys and a constraint may fail (rule: insert fast path)
+SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
+HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
+HAS_REPLAYS: Final = 32  # it has Replay steps
+HAS_NOTIFICATIONS: Final = 64  # it has Notifications steps
+CHANGES_PRIMARY: Final = 128  # its step is a Primary
+NEEDS_ONLY_PRIMARY: Final = 256  # its caller does not wait for its own host to apply it (rule: primary first)
+
+_encode = msgspec.msgpack.Encoder().encode
+
+Value = None | int | float | str | bytes
+
+
+def row_hash(image: Sequence[Any]) -> bytes:
+    return blake2b(_encode(image), digest_size=HASH_BYTES).digest()
+
+
+# Captured changes, in the order in which they happened
+
+
+class Assigned(tuple[Any, ...]):
+    """Both images of an update that set some of TableSchema.watched, possibly to their existing values."""
+
+    columns: set[int]  # the watched positions that the update has set. Capture sets it once
+
+
+INSERT: Final = 0
+UPDATE: Final = 1
+DELETE: Final = 2
+
+
+class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
+    """A schema statement, or a schema editor's copy of a table. Every node runs it."""
+
+    sql: str
+    parameters: list[Any]
+    # The session's settings that differ from the defaults, and that can change the result.
+    settings: dict[str, str] = {}
+
+
+class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
+    """Sets a table's auto-increment counter. A value of None removes the counter's row."""
+
+    table: str
+    value: int | None
+
+
+class Primary(msgspec.Struct, array_like=True, frozen=True, tag=5):
+    """PostgreSQL: the member whose server runs the transactions, and a libpq connection string for it (rule: primary).
+
+    `epoch` is the index of the entry that chose it. In that entry's step, it is the epoch that ends.
+    """
+
+    node_id: str
+    address: str
+    epoch: int
+
+
+class Abort(msgspec.Struct, array_like=True, frozen=True, tag=16):
+    """PostgreSQL: rolls back a prepared transaction that has no entry so far, and rejects any later entry of it."""
+
+    gid: str
+
+
+class SequencePositions(msgspec.Struct, array_like=True, frozen=True, tag=14):
+    """PostgreSQL: the name, last value and is_called of each sequence that the transaction has used."""
+
+    positions: list[tuple[str, int, bool]]
+
+
+class Notifications(msgspec.Struct, array_like=True, frozen=True, tag=15):
+    """PostgreSQL: the channel and payload of notifications that every host sends when it commits the entry."""
+
+    sent: list[tuple[str, str]]
+
+
+class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=10):
+    """Completes the fingerprint of an unhashed table with the Remainder that a majority has found."""
+
+    table: str
+    since: int
+    sum: bytes
+
+
+class VirtualWrite(msgspec.Struct, array_like=True, tag=6):
+    """A statement that writes to a virtual table. Every node runs it once for each item of `runs`."""
+
+    table: str
+    sql: str
+    runs: list[Any]  # parameters
+    settings: dict[str, str] = {}  # as in Statement
+
+
+class SearchPath(msgspec.Struct, array_like=True, frozen=True, tag=7):
+    """PostgreSQL: the following rows were written under this search path, given as the text of an array."""
+
+    schemas: str
+
+
+class Statistics(msgspec.Struct, array_like=True, tag=11):
+    """SQLite: the new rows of sqlite_stat1 for these tables, as (index, statistics)."""
+
+    tables: dict[str, list[tuple[str | None, str]]]
+
+
+class UpkeepStatement(msgspec.Struct, array_like=True, frozen=True, tag=12):
+    """PostgreSQL: an ANALYZE or VACUUM that has run on the node `origin`. The others run it in the background."""
+
+    sql: str
+    search_path: str
+    origin: str
+    role: str = "none"
+
+
+Upkeep = Statistics | UpkeepStatement
+
+
+class Selection(msgspec.Struct, array_like=True, frozen=True):
+    """A statement's WHERE clause, which is "" if it has none, and the position of the clause's first parameter."""
+
+    where: str
+    first_parameter: int
+
+
+class Replay(msgspec.Struct, array_like=True, frozen=True, tag=8):
+    """An UPDATE, DELETE or INSERT that changes many rows of `table`. Every node runs it (rule: large statements)."""
+
+    table: str
+    operation: int
+    sql: str
+    parameters: Any
+    settings: dict[str, str]  # as in Statement
+    # The other tables that its result depends on.
+    reads: list[str]
+    # The proof: how many rows it changed on the origin, and a checksum of these columns of those rows.
+    columns: list[int]
+    count: int = 0
+    checksum: int = 0
+    # SQLite: the statement's WHERE clause, if the keys of its rows are enough for the proof. `columns` is then unused.
+    selection: Selection | None = None
+
+
+class Addition(msgspec.Struct, array_like=True, frozen=True, tag=13):
+    """SQLite: adds to integers in the rows that satisfy `where`, which must be `count` rows (rule: additions)."""
+
+    table: str
+    where: str  # SQL, or "" for all rows
+    parameters: list[Any]
+    count: int
+    # By column: the amounts, and the values that the statement sets besides.
+    added: dict[str, int]
+    assigned: dict[str, Any]
+
+
+# A changed row is a plain (operation, table, values). `values` is the new image for an insert, the old image for a
+# delete, and both for an update.
+Captured = (
+    tuple[Any, ...]
+    | Statement
+    | SequenceSet
+    | SequencePositions
+    | Notifications
+    | VirtualWrite
+    | SearchPath
+    | Replay
+    | Addition
+)
+
+
+# Steps of a write set. `table` is a position in its `tables`.
+
+
+class Inserts(msgspec.Struct, array_like=True, tag=0):
+    """Each row is a whole image."""
+
+    table: int
+    rows: list[list[Any]]
+
+
+class Updates(msgspec.Struct, array_like=True, tag=1):
+    """Each row has the old key, the old row's hash (empty if this write set wrote it) and the values of `columns`."""
+
+    table: int
+    columns: list[int]
+    rows: list[list[Any]]
+    # PostgreSQL: the old images of all rows, or of none. They only save a query (rule: predicted results).
+    old: list[tuple[Any, ...]] = []
+
+
+class Deletes(msgspec.Struct, array_like=True, tag=2):
+    """Each row has the key and the old row's hash (empty if this write set wrote it)."""
+
+    table: int
+    rows: list[list[Any]]
+    old: list[tuple[Any, ...]] = []  # as in Updates
+
+
+class Fragment(msgspec.Struct, array_like=True, frozen=True, tag=9):
+    """The bytes from `start` of one part of a large transaction (fragments.py). Empty `data` discards the stream."""
+
+    stream: bytes
+    part: int
+    start: int
+    data: bytes
+
+
+Step = (
+    Inserts
+    | Updates
+    | Deletes
+    | Statement
+    | SequenceSet
+    | Notifications
+    | Primary
+    | Abort
+    | SequencePositions
+    | Checksum
+    | VirtualWrite
+    | SearchPath
+    | Upkeep
+    | Replay
+    | Fragment
+    | Addition
+)
+
+
+class Fragments(msgspec.Struct, array_like=True, frozen=True):
+    """Names the fragments that an entry commits. They have `size` bytes, and `parts` parts with steps."""
+
+    stream: bytes
+    parts: int
+    size: int
+
+
+class Altered(msgspec.Struct, array_like=True, frozen=True):
+    """The rows of an altered table on the origin (altered.py). A host whose `sum` differs adopts them."""
+
+    table: str
+    # The sum of the row hashes, or None if the rows were not read, because they are the same on every host anyway.
+    sum: bytes | None
+    # (position, value) of each column that has one value in all rows.
+    constants: list[tuple[int, Any]] = []
+    # Positions of columns, and their values in `rows`, each of which begins with its key.
+    columns: list[int] = []
+    rows: list[list[Any]] = []
+    # Whether `rows` contains the complete images of all rows in the table.
+    is_whole: bool = False
+    # Whether the row images are as they were, so that the table keeps its fingerprint.
+    is_unchanged: bool = False
+
+
+class KeyOrigin(msgspec.Struct, array_like=True, frozen=True):
+    """SQLite: new rows have keys from `lowest` upwards, from the sequence of the leader in `term` (0: not only).
+
+    The request for them reported the table's counter as of entry `base`.
+    """
+
+    table: str
+    lowest: int
+    base: int
+    term: int
+
+
+class CommandResult(msgspec.Struct, array_like=True, frozen=True):
+    """PostgreSQL: how a queued command has ended. `header` is that of its entry. The last three are a Result."""
+
+    header: bytes
+    name: str
+    status: int
+    at: int
+    result: bytes
+
+
+class Origin(msgspec.Struct, array_like=True, frozen=True):
+    """PostgreSQL: the transaction on the primary, and what every host records about it.
+
+    The primary's own apply commits that transaction without seeing its rows, so it could not compute the rest.
+    """
+
+    epoch: int
+    gid: str
+    differences: dict[str, bytes]  # by table: how much its fingerprint changes
+    replayed: list[str]  # the tables of its large statements
+    views: list[str]  # those in WriteSet.altered that are materialized views, and so have no fingerprint
+    changes: bytes  # the encoded groups for the change feed
+    command: CommandResult | None = None
+
+
+class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
+    """One transaction. `base` is the applied index of the state that it saw."""
+
+    format: int
+    base: int
+    flags: int
+    tables: list[tuple[str, bytes]]  # name and schema digest
+    steps: list[Step]  # in a large write set, the Parts of fragments.py take the place of the list
+    # Tables that were read other than by key. They are certified by their table versions.
+    read_tables: list[str]
+    # Rows that were read by key, whether or not they existed, as (position in tables, *key). A query by other columns
+    # is stored as (position, columns, *values) and (position,). See table_schema.Lookup.
+    read_rows: list[list[Any]]
+    # The tables that its statements altered, created or dropped.
+    altered: list[Altered] = []
+    # The tables and rows that select_for_update() read under snapshot isolation, in the same form. They count as
+    # written, so only one of two transactions that lock the same row is applied.
+    locked_tables: list[str] = []
+    locked_rows: list[list[Any]] = []
+    allocated: list[KeyOrigin] = []
+    # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
+    fragments: Fragments | None = None
+    origin: Origin | None = None
+
+    @property
+    def is_schema(self) -> bool:
+        return bool(self.flags & HAS_STATEMENTS)
+
+    @property
+    def is_fragment(self) -> bool:
+        return not self.tables and bool(self.steps) and type(next(iter(self.steps))) is Fragment
+
+    @property
+    def is_applied_alone(self) -> bool:
+        """Whether it may take long, so that it must not be repeated when another entry of its batch fails."""
+        return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS | CHANGES_PRIMARY)) or self.fragments is not None
+
+    @property
+    def foreign_keys_off(self) -> bool:
+        return bool(self.flags & FOREIGN_KEYS_OFF)
+
+    @property
+    def row_count(self) -> int:
+        added = sum(step.count for step in self.steps if isinstance(step, Addition))
+        return added + sum(len(step.rows) for step in self.steps if isinstance(step, (Inserts, Updates, Deletes)))
+
+
+_write_set_encoder = msgspec.msgpack.Encoder()
+_write_set_decoder = msgspec.msgpack.Decoder(WriteSet)
+
+
+def encode_write_set(write_set: WriteSet) -> bytes:
+    return _write_set_encoder.encode(write_set)
+
+
+def decode_write_set(body: bytes | memoryview) -> WriteSet:
+    """Raises MalformedEntry, or InvalidEntry if a newer release may have made the entry (rule: malformed entries)."""
+    try:
+        write_set = _write_set_decoder.decode(body)
+        if write_set.format != FORMAT:
+            raise msgspec.ValidationError(f"it has format {write_set.format}, and this version reads {FORMAT}")
+    except DECODE_ERRORS as error:
+        fields = dict(zip(WriteSet.__struct_fields__, _items(body), strict=False))
+        is_newer = _first_number(body) > FORMAT or has_new_step(fields.get("steps", b""))
+        raise undecodable(f"a transaction entry of {len(body)} bytes", error, may_be_newer=is_newer) from error
+    return write_set
+
+
+class _Beginning(msgspec.Struct, array_like=True):
+    """The first fields of a WriteSet."""
+
+    format: int
+    base: int
+    flags: int
+
+
+_beginning_decoder = msgspec.msgpack.Decoder(_Beginning)
+
+
+def has_flags(flags: int, payload: bytes) -> bool:
+    """Return whether an entry is a write set with one of these flags, without decoding its rows."""
+    try:
+        return payload[0] in WRITE_SET_KINDS and bool(
+            _beginning_decoder.decode(memoryview(payload)[HEADER_BYTES:]).flags & flags
+        )
+    except DECODE_ERRORS:
+        return False
+
+
+def has_new_step(steps: Any) -> bool:
+    """Return whether an encoded list of steps has a tag that a later release may have added."""
+    last_tag = max(kind.__struct_config__.tag for kind in get_args(Step))
+    return any(_first_number(step) > last_tag for step in _items(steps))
+
+
+def _items(encoded: Any) -> list[msgspec.Raw]:
+    try:
+        return msgspec.msgpack.decode(encoded, type=list[msgspec.Raw])
+    except DECODE_ERRORS:
+        return []
+
+
+def _first_number(encoded: Any) -> int:
+    """Return the integer with which an encoded array begins, or -1."""
+    try:
+        return msgspec.msgpack.decode(_items(encoded)[0], type=int)
+    except (IndexError, *DECODE_ERRORS):
+        return -1
+
+
+def reservation(step: Checksum) -> bytes:
+    """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
+    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
+
+
+def is_same(left: Value, right: Value) -> bool:
+    """Return whether two values are stored identically. 1, 1.0, '1' and b'1' all differ, as do 0.0 and -0.0."""
+    if type(left) is not type(right) or left != right:
+        return False
+    return left != 0 or type(left) is not float or repr(left) == repr(right)

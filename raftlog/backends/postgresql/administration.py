@@ -1,0 +1,174 @@
+"""Inspects, adopts and empties a PostgreSQL database. apply.administration.Administration documents the methods."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from django.db import DatabaseError, transaction
+
+from raftlog.apply.administration import Administration, Query
+from raftlog.apply.port import port_of
+from raftlog.apply.transactions.fingerprint import EMPTY
+from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.schema.roles import problems_of_this_host
+from raftlog.backends.postgresql.schema.table_schema import UNLOGGED_SQL
+from raftlog.backends.postgresql.snapshot import extension_tables, privileges
+from raftlog.backends.postgresql.snapshot.database import connected, dump
+from raftlog.backends.postgresql.sql.rewriting import restore_definitions
+from raftlog.snapshots.file import rename_durably
+
+# The relations `c` of the project, in the schemas `n`. Those of extensions, such as PostGIS, are left out.
+_PROJECT_RELATIONS: Final = r"""
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\_%'
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"""
+_PROJECT_TABLES: Final = f"""
+SELECT n.nspname, c.relname {_PROJECT_RELATIONS}
+    AND c.relkind = 'r' AND c.relpersistence <> 't' AND c.relname NOT IN ({OWN_TABLES_SQL})
+ORDER BY 1, 2"""
+_TABLES_AND_VIEWS: Final = f"""
+SELECT CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'TABLE' END,
+    format('%I.%I', n.nspname, c.relname) {_PROJECT_RELATIONS}
+    AND c.relkind IN ('r', 'p', 'v', 'm')"""
+_OWN_SCHEMAS: Final = """
+SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r'"""
+_BTREE_INDEXES: Final = r"""
+SELECT i.indexrelid::regclass::text FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
+JOIN pg_am a ON a.oid = c.relam JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE a.amname = 'btree' AND i.indisvalid AND c.relpersistence = 'p' AND n.nspname NOT LIKE 'pg\_%%'"""
+_LACKS_PRIVILEGE: Final = (
+    "SELECT quote_ident(user) WHERE NOT has_parameter_privilege('session_replication_role', 'SET')"
+)
+
+
+class DatabaseAdministration(Administration):
+    dialect = {
+        "bytes": "bytea",
+        "key": "bigint",
+        "options": "",
+        "empty": f"decode('{EMPTY.hex()}', 'hex')",
+        "row_key": "applied_index",
+    }
+
+    @contextmanager
+    def querying(self) -> Iterator[Query]:
+        with self.connection.wrap_database_errors, connected(self.alias) as raw:
+            yield lambda sql: raw.execute(sql.encode()).fetchall()
+
+    def project_tables(self, query: Query) -> list[tuple[str, str]]:
+        return [(schema, name) for schema, name in query(_PROJECT_TABLES)]
+
+    def own_schemas(self, query: Query) -> list[str]:
+        return [schema for (schema,) in query(_OWN_SCHEMAS)]
+
+    def has_table(self, name: str) -> bool:
+        with self.connection.cursor() as cursor:
+            cursor.execute("SELECT to_regclass(%s) IS NOT NULL", [name])
+            return bool(cursor.fetchone()[0])
+
+    def check_integrity(self) -> tuple[str, list[str]]:
+        """Report the server's checksum failures, and check every B-tree index if amcheck is installed."""
+        problems = []
+        with self.connection.cursor() as cursor:
+            cursor.execute("SELECT checksum_failures FROM pg_stat_database WHERE datname = current_database()")
+            (failures,) = cursor.fetchone()
+            if failures:
+                problems.append(f"the server counted {failures} blocks with a wrong checksum")
+            cursor.execute("SELECT 1 FROM pg_extension WHERE extname = 'amcheck'")
+            if cursor.fetchone() is None:
+                checked = "no checksum failures; indexes were not checked (that requires CREATE EXTENSION amcheck)"
+                return checked, problems
+            cursor.execute(_BTREE_INDEXES)
+            indexes = [name for (name,) in cursor.fetchall()]
+            for name in indexes:
+                try:
+                    cursor.execute("SELECT bt_index_check(%s::regclass, true)", [name])
+                except DatabaseError as error:
+                    problems.append(f"index {name}: {error}")
+        return f"no checksum failures; {len(indexes)} indexes agree with their tables", problems
+
+    def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
+        """The query is in a transaction, so that it runs on the primary."""
+        with transaction.atomic(self.alias), self.connection.cursor() as cursor:
+            cursor.execute("SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid", [pids])
+            return dict(cursor.fetchall())
+
+    def setup_problems(self) -> list[tuple[str, str]]:
+        problems, role_problems = [], self._role_problems()
+        with self.querying() as query:
+            if query("SHOW track_counts") != [("on",)]:
+                remedy = "It is off, so writes cannot be verified. Set it to on in postgresql.conf."
+                problems.append(("track_counts", remedy))
+            for (role,) in query(_LACKS_PRIVILEGE):
+                remedy = f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
+                problems.append(("privilege", remedy))
+        return problems + [("privilege", problem) for problem in role_problems]
+
+    def _role_problems(self) -> list[str]:
+        with self.connection.wrap_database_errors:
+            return problems_of_this_host(self.alias)
+
+    def adoption_problem(self) -> str:
+        with self.querying() as query:
+            unlogged = sorted(name for (name,) in query(UNLOGGED_SQL))
+        if unlogged:
+            return (
+                f"raftlog cannot replicate {', '.join(unlogged)}, which would be emptied on a host that crashes. "
+                "Run `ALTER TABLE … SET LOGGED` on each."
+            )
+        problems = self._role_problems()
+        return "\n".join([*problems, "The other hosts need the same."]) if problems else ""
+
+    def prepare_adoption(self) -> None:
+        """The server, not raftlog, decides who may use the database."""
+
+    def allow_writes(self) -> None:
+        self.connection.cursor().execute("SET default_transaction_read_only = off")
+
+    def drop_own_objects(self, statements: Sequence[str]) -> None:
+        with self.connection.wrap_database_errors, connected(self.alias) as raw:
+            Gate(raw).close()
+            with raw.transaction():
+                restore_definitions(raw.cursor())
+                raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")  # the triggers go with their functions
+                raw.execute("; ".join(statements).encode())
+
+    def move_aside(self, data_dir: Path, stamp: str) -> list[str]:
+        """Dump the database, and then atomically drop every table and view, along with raftlog's schema."""
+        self.connection.close()
+        with self.connection.wrap_database_errors, connected(self.alias) as raw:
+            found = raw.execute(_TABLES_AND_VIEWS.encode()).fetchall()
+            if not found:
+                return []
+            port_of(self.connection).end_transactions(raw)  # a prepared one would keep its locks forever
+            target = self._dump(data_dir, stamp)
+            with raw.transaction():
+                for kind, name in found:
+                    raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
+                raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")
+                extension_tables.reset(raw)
+                privileges.reset_default_privileges(raw)
+        dropped = f"{len(found)} tables and views of DATABASES[{self.alias!r}]"
+        return [f"{dropped} are now in {target} (restore them with pg_restore)"]
+
+    def preserve(self, data_dir: Path, stamp: str) -> list[str]:
+        with self.querying() as query:
+            if not self.project_tables(query):
+                return []
+        target = self._dump(data_dir, stamp)
+        return [f"a copy of DATABASES[{self.alias!r}] is now in {target} (restore it with pg_restore)"]
+
+    def _dump(self, data_dir: Path, stamp: str) -> Path:
+        """Dump the database into a file beside the data directory, and return its path."""
+        name = Path(str(self.connection.settings_dict["NAME"])).name
+        target = data_dir.absolute().with_name(f"{name}.before-{stamp}.dump")
+        target.parent.mkdir(parents=True, exist_ok=True)
+        part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
+        dump(self.alias, part)
+        rename_durably(part, target)
+        return target

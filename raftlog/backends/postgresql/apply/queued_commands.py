@@ -1,0 +1,20 @@
+"""The commands that wait for the primary to run them, on PostgreSQL (rule: queued commands).
+
+A command's entry adds a row, and the entry with its result removes it. The table is replicated state, so a new primary
+finds what the old one has left.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from raftlog.raft.consensus.entries import KEY
+
+
+def add(cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> None:
+    """Queue a command, unless an earlier entry of the same proposal has."""
+    values = payload[KEY], index, term, log_time, payload
+    cursor.execute("INSERT INTO raftlog_commands VALUES (%s, %s, %s, %s, %s) ON CONFLICT DO NOTHING", values)
+
+
+FIRST: Final = "SELECT entry_index, term, log_time, payload FROM {}raftlog_commands ORDER BY entry_index LIMIT 64"

@@ -1,0 +1,126 @@
+"""A thread that ends local transactions that block the state machine, because log entries take priority."""
+
+from __future__ import annotations
+
+import json
+import logging
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final
+
+import psycopg
+
+from raftlog.backends.postgresql.pooling import direct_parameters, has_pooler
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.apply")
+
+CHECK_INTERVAL: Final = 0.1  # seconds
+BLOCKING_TIMEOUT: Final = 3.0  # seconds for which a transaction may block
+RECONNECT_AFTER: Final = 1.0  # seconds
+# A transaction that has only read, such as that of pg_dump, and that is not one of raftlog's, which may be waiting for
+# this very entry. Those read raftlog_appliedindex, and unlike pg_dump never raftlog_fragments.
+_IS_READER: Final = """
+SELECT a.backend_xid IS NULL AND bool_and(granted AND mode = 'AccessShareLock')
+    AND (bool_or(relname = 'raftlog_fragments') OR NOT bool_or(relname = 'raftlog_appliedindex')) AS is_reader
+FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE l.pid = a.pid"""
+# Such readers get as long as they would on a standby of PostgreSQL's own replication, where -1 means no limit.
+_UNBLOCK: Final = f"""
+SELECT a.pid, coalesce(a.application_name, ''), a.state,
+    CASE WHEN is_reader AND %(exempts_readers)s
+         THEN CASE WHEN delay >= 0 AND (%(waited)s::jsonb ->> a.pid::text)::float >= delay
+                   THEN pg_terminate_backend(a.pid) END
+         WHEN a.pid = ANY(%(overdue)s) THEN pg_terminate_backend(a.pid) END
+FROM pg_stat_activity a, LATERAL ({_IS_READER}) AS reader,
+    (SELECT setting::float / 1000 AS delay FROM pg_settings WHERE name = 'max_standby_streaming_delay') AS standby
+WHERE a.pid = ANY(pg_blocking_pids(%(pid)s))
+    -- This role may not see the type of another role's process.
+    AND coalesce(a.backend_type, 'client backend') = 'client backend'"""
+
+
+def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
+    """Return the parameters for another connection to the same database, which bypasses a pooler."""
+    parameters = connection.info.get_parameters() | {"password": connection.info.password}
+    if has_pooler(connection) and (direct := direct_parameters()):
+        parameters.pop("hostaddr", None)
+        parameters |= direct
+    return parameters
+
+
+class Unblocker(threading.Thread):
+    """Ends the sessions that keep blocking one connection.
+
+    It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
+    """
+
+    def __init__(self, connection: psycopg.Connection[Any], *, exempts_readers: bool = True) -> None:
+        super().__init__(name="raftlog-unblocker", daemon=True)
+        self._pid = connection.pgconn.backend_pid
+        self._parameters = parameters_of(connection)
+        self._stopping = threading.Event()
+        # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
+        self._open: object = None
+        self.timeout = BLOCKING_TIMEOUT  # likewise, for that transaction
+        self._exempts_readers = exempts_readers
+
+    def begun(self, timeout: float = BLOCKING_TIMEOUT) -> None:
+        self._open, self.timeout = object(), timeout
+
+    def ended(self) -> None:
+        self._open = None
+
+    def stop(self) -> None:
+        self._stopping.set()
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Run the thread for the duration of one block."""
+        self._exempts_readers = False
+        self.start()
+        self.begun(0.0)
+        try:
+            yield
+        finally:
+            self.stop()
+            self.join()
+
+    def run(self) -> None:
+        while not self._stopping.is_set():
+            try:
+                with psycopg.Connection.connect(**self._parameters, autocommit=True) as connection:
+                    self._watch(connection)
+            except psycopg.Error as error:  # including when this role may not terminate another role's transaction
+                fields = log_fields("database_unusable", reason=str(error).strip())
+                logger.warning(
+                    "cannot terminate a transaction that blocks the log, retrying: %s. "
+                    "If permission is denied, run `GRANT pg_signal_backend TO` the node's role. A superuser's "
+                    "transaction must be terminated manually",
+                    str(error).strip(),
+                    extra=fields,
+                )
+                self._stopping.wait(RECONNECT_AFTER)
+
+    def _watch(self, connection: psycopg.Connection[Any]) -> None:
+        seen = self._open
+        blocking_since: dict[int, float] = {}  # by pid
+        while not self._stopping.wait(CHECK_INTERVAL):
+            now, blockers = clock.monotonic(), []
+            if seen is not None and seen is self._open:
+                waited = {pid: now - since for pid, since in blocking_since.items()}
+                overdue = [pid for pid, seconds in waited.items() if seconds >= self.timeout]
+                arguments = {"overdue": overdue, "waited": json.dumps(waited), "exempts_readers": self._exempts_readers}
+                blockers = connection.execute(_UNBLOCK, arguments | {"pid": self._pid}).fetchall()
+            blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
+            seen = self._open
+            for pid, name, state, was_signalled in blockers:
+                if was_signalled:  # its statement is not logged, because that includes the parameters
+                    logger.warning(
+                        "database process %d (%s, %s) blocked the log and was cancelled. Shorten its transaction if "
+                        "this happens often",
+                        pid,
+                        name or "no name",
+                        state,
+                        extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
+                    )

@@ -1,0 +1,1 @@
+"""The primary: choosing it, admitting its transactions, and replacing it when it fails. Start with keeper.py."""

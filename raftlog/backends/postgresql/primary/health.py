@@ -1,0 +1,108 @@
+"""Checks that this host can commit on the primary, and tells the leader if it cannot (rule: primary health)."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from django.db import connections
+
+from raftlog.apply.transactions.write_set import Primary
+from raftlog.backends.postgresql import pooling
+from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
+from raftlog.backends.postgresql.primary.probe import TIMEOUT, Failure, try_commit
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
+from raftlog.operations.status.report import CommitFailure
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.node")
+
+PROBE_REQUEST: Final = "probe_servers"
+REPORT_REQUEST: Final = "report_commit_failure"  # primary_review.py answers it
+
+INTERVAL: Final = 2.0  # seconds between probes
+FAILING_INTERVAL: Final = 0.5  # the same after one has failed
+GRACE_PERIOD: Final = 3.0  # seconds for which probes must fail without a break before that counts
+SURVEY_TIMEOUT: Final = TIMEOUT + 0.5  # seconds after which a probe that the leader has requested counts as failed
+
+
+class PrimaryProbe(Component):
+    """The `primary-probe` thread owns all fields, and others read them without a lock. `ask` also reaches this node."""
+
+    def __init__(self, settings: Settings, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
+        super().__init__(settings.node_id, service.died)
+        self._alias, self._state, self._keeper, self._ask = settings.database, service.state, keeper, ask
+        # What this host had applied when a probe last succeeded. A server that keeps up has long had that too.
+        self._min_index = 0
+        self._failing_since: float | None = None
+        self._failure: CommitFailure | None = None  # once it has lasted for the grace period
+        self.add_thread("primary-probe", self._main)
+
+    def status(self) -> dict[str, Any]:
+        failure, primary = self._failure, self._keeper.primary
+        return {"commit_failure": failure if failure and primary and failure.server == primary.node_id else None}
+
+    @request(PROBE_REQUEST)
+    def _probe_servers(self, arguments: dict[str, Any]) -> dict[str, str]:
+        """Probe the servers at these "addresses". Returns the error for each member's, which is "" after a success."""
+        addresses: Mapping[str, str] = arguments["addresses"]
+        found = in_parallel(lambda node_id: self._probe(node_id, addresses[node_id]), addresses, SURVEY_TIMEOUT)
+        errors = {node_id: failure.text if failure else "" for node_id, failure in found.items()}
+        return dict.fromkeys(addresses, f"no answer within {SURVEY_TIMEOUT:g} s") | errors
+
+    def _probe(self, node_id: str, address: str) -> Failure | None:
+        own = connections[self._alias].get_connection_params()
+        if node_id == self._node_id:
+            parameters = own | pooling.direct_parameters()  # waiting in a busy pooler's queue is not a failure
+        else:
+            parameters = pooling.parameters_for(own, address)
+        return try_commit(parameters, self._min_index)
+
+    def _main(self, set_status: SetStatus) -> None:
+        probed = None
+        while self.wait_for_work(INTERVAL if self._failing_since is None else FAILING_INTERVAL):
+            primary = self._keeper.primary
+            if primary is None or len(self._state.raft.configuration.servers) < 2:
+                self._failing_since = self._failure = None
+                continue
+            if primary.node_id != probed:
+                probed, self._failing_since, self._failure = primary.node_id, None, None
+            set_status("probing the primary")
+            self._check(primary)
+            set_status("waiting to probe the primary")
+
+    def _check(self, primary: Primary) -> None:
+        began_at, applied = clock.monotonic(), self._state.raft.last_applied
+        failure = self._probe(primary.node_id, primary.address)
+        if failure is None:
+            if self._failure is not None:
+                fields = log_fields("commits_resumed", peer=primary.node_id)
+                logger.info("this host can commit on the primary, %s, again", primary.node_id, extra=fields)
+            self._min_index, self._failing_since, self._failure = applied, None, None
+            return
+        if self._failing_since is None:
+            self._failing_since = began_at
+        elif clock.monotonic() - self._failing_since >= GRACE_PERIOD:
+            self._report(primary.node_id, failure)
+
+    def _report(self, server: str, failure: Failure) -> None:
+        if self._failure is None:
+            logger.error(
+                "this host cannot commit on the primary, %s: %s. Run `manage.py raft status`",
+                server,
+                failure.text,
+                extra=log_fields("commits_fail", peer=server, about=failure.cause, reason=failure.text),
+            )
+        others_can_commit = True  # a host that cannot ask the leader must assume that it is the one at fault
+        if leader_id := self._state.raft.leader_id:
+            with suppress(RaftlogError, OSError):
+                others_can_commit = self._ask(leader_id, REPORT_REQUEST, {"server": server}, PEER_TIMEOUT)
+        self._failure = CommitFailure(server, failure.cause, failure.text, others_can_commit)

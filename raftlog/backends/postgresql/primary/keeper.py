@@ -1,0 +1,210 @@
+"""Makes the leader's PostgreSQL server the primary, and watches over its transactions (rule: primary).
+
+The log says which member is the primary, so this component only decides when to propose a change. The leader first asks
+the old primary to let its transactions finish. An election therefore ends no transaction unless that host is gone.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+import psycopg
+from django.db import connections
+
+from raftlog.apply.metadata.applied import CURRENT_ROW
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.versions import decode_recent
+from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Abort, Primary, WriteSet, encode_write_set
+from raftlog.backends.postgresql.pooling import node_parameters, published_address
+from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.schema.setup import own_schema
+from raftlog.backends.postgresql.watched import WatchedConnection
+from raftlog.client.server_log import ServerLog
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.log.running import marked_as_running
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.node")
+
+ADDRESS_REQUEST: Final = "published_address"
+
+INTERVAL: Final = 0.25  # seconds between checks
+SHORT_INTERVAL: Final = 0.01  # the same while a change of primary is under way
+DRAIN_TIME: Final = 2.0  # seconds for which new transactions wait while open ones finish
+DRAIN_PAUSE: Final = 1.0  # seconds in which they run again, before the next attempt
+DRAIN_LIMIT: Final = 60.0  # seconds after which the open transactions are ended
+ANSWER_TIME: Final = 0.3  # seconds in which a live primary acknowledges a new leader
+SERVER_TIMEOUT: Final = 5.0  # seconds in which this host's server must answer
+MAX_ABORTED: Final = 100  # transactions in one epoch. Every apply transaction writes their list
+
+
+class PrimaryKeeper(Component):
+    """The `primary` thread owns all fields. Other threads read `primary` without a lock."""
+
+    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
+        super().__init__(settings.node_id, service.died)
+        self.primary: Primary | None = None  # as of the last check
+        self.on_change: Callable[[], None] = lambda: None
+        self._settings, self._service, self._state, self._ask = settings, service, service.state, ask
+        self._parameters = connections[settings.database].get_connection_params() | node_parameters()
+        self._parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
+        self._address = published_address(settings.database)
+        self._log = ServerLog(service, timeout=1.0)
+        self._connection: WatchedConnection | None = None
+        self._gate: Gate | None = None  # on that connection
+        self._own = ""  # the schema of raftlog's tables
+        self._problem = ""
+        self._leads_since = 0, 0.0  # the last term in which it was ready to take over, and when that began
+        self._drain_at = 0.0  # the earliest time for the next attempt to drain, because new transactions run in between
+        self.add_thread("primary", self._main)
+
+    @property
+    def is_primary(self) -> bool:
+        return (primary := self.primary) is not None and primary.node_id == self._node_id
+
+    def status(self) -> dict[str, Any]:
+        return {"primary": self.primary and msgspec.structs.asdict(self.primary)}
+
+    def hand_over(self, timeout: float) -> None:
+        """Before the node stops, wait until another member is the primary, because open transactions need this one."""
+        deadline = clock.monotonic() + timeout
+        if self.is_primary and not self._problem and self._service.best_successor():
+            self._state.prefer_other_leader("busy", "it is stopping")
+        reasons = self._state.reasons_not_to_lead
+        while self.is_primary and clock.monotonic() < deadline and (reasons["busy"] or not self._leads()):
+            self.wake()
+            clock.sleep(SHORT_INTERVAL)
+
+    @request(ADDRESS_REQUEST)
+    def _published_address(self, arguments: dict[str, Any]) -> str:
+        return self._address
+
+    @request("drain_primary")
+    def _drain(self, arguments: dict[str, Any]) -> bool:
+        """Let the open transactions finish, and admit no more. Returns False if some remain, and new ones may begin.
+
+        If a majority cannot commit here, one attempt must do, because those hosts cannot write until the next epoch.
+        """
+        try:
+            with self._connect() as connection:
+                return Gate(connection).drain(DRAIN_TIME) or bool(self._state.reasons_not_to_lead["commits_fail"])
+        except psycopg.Error:
+            return True
+
+    def _connect(self) -> WatchedConnection:
+        return WatchedConnection.connect(**self._parameters, autocommit=True)
+
+    def _leads(self) -> bool:
+        return self._state.raft.leader_id in ("", self._node_id)
+
+    def _main(self, set_status: Callable[[str], None]) -> None:
+        with marked_as_running(self._settings.data_dir):
+            self._check_until_stopped(set_status)
+
+    def _check_until_stopped(self, set_status: Callable[[str], None]) -> None:
+        try:
+            while not self.stopping.is_set():
+                set_status("checking this host's server")
+                problem, is_urgent = "", False
+                try:
+                    is_urgent = self._check()
+                except psycopg.Error as error:
+                    problem = f"its database is unavailable: {str(error).strip()}"
+                    self._disconnect()
+                if bool(problem) != bool(self._problem):
+                    self._state.prefer_other_leader("database_unavailable", problem)
+                self._problem = problem
+                set_status("waiting for a change of leader")
+                self.wait_for_work(SHORT_INTERVAL if is_urgent else INTERVAL)
+        finally:
+            self._disconnect()
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = self._gate = None
+
+    def _restart_timeout(self) -> None:
+        if self._connection is not None:
+            self._connection.expire_in(SERVER_TIMEOUT)
+
+    def _check(self) -> bool:
+        """Do what is due. Returns whether the primary is about to change."""
+        self._restart_timeout()
+        if self._gate is None:
+            connection = self._connection = self._connect()
+            self._restart_timeout()
+            self._gate, self._own = Gate(connection), quoted(own_schema(connection.cursor()))
+        gate, before = self._gate, self.primary
+        sql = f"SELECT versions FROM {self._own}.raftlog_appliedindex {CURRENT_ROW}"
+        ((versions,),) = gate.connection.execute(sql.encode())
+        recent = decode_recent(versions)
+        self.primary = primary = recent.primary
+        if primary != before:
+            self.on_change()
+        is_open = False
+        if primary is not None and self.is_primary:
+            is_open = primary.address == self._address and gate.is_open(primary.epoch)
+            for gid in gate.abandoned(self._settings.proposal_timeout):
+                self._propose(Abort(gid))
+        with self._state.monitor:
+            raft = self._state.raft
+            is_ready, term = _is_ready(raft), raft.current_term
+            is_changing = raft.leader_id not in ("", primary and primary.node_id)
+        if not is_ready or (is_open and len(recent.aborted) <= MAX_ABORTED):
+            return is_changing and self._state.raft.leadership is not None
+        if self._leads_since[0] != term:
+            self._leads_since = term, clock.monotonic()
+        if primary is None or self._is_drained(primary, gate, is_open=is_open):
+            step = Primary(self._node_id, self._address, primary.epoch if primary else 0)
+            if self._propose(step, CHANGES_PRIMARY):
+                logger.info("%s is the primary", self._node_id, extra=log_fields("became_primary", node=self._node_id))
+        return True
+
+    def _is_drained(self, primary: Primary, gate: Gate, *, is_open: bool) -> bool:
+        """Return whether the old epoch may end, because its transactions have finished or cannot."""
+        now = clock.monotonic()
+        if now < self._drain_at:
+            return False
+        if self.is_primary:
+            is_drained = not is_open or gate.drain(DRAIN_TIME)
+        elif not self._has_answered(primary.node_id):
+            return now > self._leads_since[1] + ANSWER_TIME
+        else:
+            is_drained = True
+            with suppress(RaftlogError, OSError):
+                is_drained = self._ask(primary.node_id, "drain_primary", {}, DRAIN_TIME + 1.0)
+            is_drained |= now > self._leads_since[1] + DRAIN_LIMIT
+        self._drain_at = 0.0 if is_drained else clock.monotonic() + DRAIN_PAUSE
+        return is_drained
+
+    def _has_answered(self, node_id: str) -> bool:
+        with self._state.monitor:
+            progress = self._state.raft.progress.get(node_id)
+            return progress is not None and progress.acked_round > 0
+
+    def _propose(self, step: Primary | Abort, flags: int = 0) -> bool:
+        """Return False if the outcome is not known. The next check then finds out whether it is still needed."""
+        write_set = WriteSet(FORMAT, 0, flags, [], [step], [], [])
+        try:
+            self._log.commit(write_set, encode_write_set(write_set), None, None)
+        except RaftlogError:
+            return False
+        finally:
+            self._restart_timeout()
+        return True
+
+
+def _is_ready(raft: Raft) -> bool:
+    """Whether this node leads, intends to stay, and has applied what earlier leaders have committed. Monitor: held."""
+    leadership = raft.leadership
+    return leadership is not None and not leadership.transfer_to and raft.last_applied >= leadership.first_own_index

@@ -1,0 +1,110 @@
+"""Finds out whether an application could commit on a server now (rule: primary health).
+
+A probe connects as an application does, and commits a transaction that needs what the application's would need. It
+changes no table, and leaves nothing behind if it is interrupted. Any thread may call these functions.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from contextlib import closing
+from typing import Any, Final, NamedTuple
+
+import psycopg
+from psycopg import errors
+
+from raftlog.apply.metadata.applied import CURRENT_ROW
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.watched import WatchedConnection
+
+TIMEOUT: Final = 2  # seconds to connect, and again to commit
+APPLICATION_NAME: Final = "raftlog probe"
+
+_LOCK_KEY: Final = secrets.randbits(31)  # random, so that no other role can keep this process's probes waiting
+_PROBE: Final = """
+BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL statement_timeout = 0;
+SELECT raftlog.probe({}, {}); COMMIT"""
+_CAUSES: Final = {"53100": "disk_full", "53200": "no_prepared_transactions", gate.BEHIND: "behind", "55P03": "timeout"}
+# libpq gives no SQLSTATE for a connection that failed. In other languages, only the text names this cause.
+_NO_CONNECTIONS: Final = re.compile("too many (clients|connections)|remaining connection slots")
+
+
+class Failure(NamedTuple):
+    """Why a probe failed. `cause` is one of those in docs/reference/metrics.md, and `text` is the error's message."""
+
+    cause: str
+    text: str
+
+
+def objects(project_schema: str) -> tuple[str, ...]:
+    """Return the statements that create this module's objects. `project_schema` has the apply metadata."""
+    function = f"""CREATE OR REPLACE FUNCTION raftlog.probe(lock_key int, min_index bigint) RETURNS void
+{gate.OPTIONS} SET work_mem = '64kB' SET temp_tablespaces = '' AS $$
+DECLARE
+    max_prepared int := current_setting('max_prepared_transactions');
+    tablespace name;
+BEGIN
+    -- A session whose commit hangs outlives its client. This keeps a node's probes from using up the connections.
+    SET LOCAL lock_timeout = '1s';
+    PERFORM pg_advisory_xact_lock({gate.LOCK_CLASS}, lock_key);
+
+    IF (SELECT applied_index FROM {quoted(project_schema)}.raftlog_appliedindex {CURRENT_ROW}) < min_index THEN
+        RAISE EXCEPTION USING ERRCODE = '{gate.BEHIND}', MESSAGE = format('it has not applied entry %s', min_index);
+    END IF;
+
+    -- They are counted, because a probe that prepared one could be interrupted before it has rolled that back.
+    IF max_prepared > 0 AND (SELECT count(*) FROM pg_prepared_xacts) >= max_prepared THEN
+        RAISE out_of_memory USING MESSAGE = format('all %s of max_prepared_transactions are in use', max_prepared);
+    END IF;
+
+    -- PostgreSQL does not report free space, but this series exceeds work_mem, and so needs a temporary file of 28 kB.
+    IF current_setting('log_temp_files') <> '-1' THEN
+        BEGIN
+            SET LOCAL log_temp_files = -1;
+        EXCEPTION WHEN insufficient_privilege THEN
+        END;
+    END IF;
+    FOR tablespace IN
+        SELECT '' UNION ALL SELECT quote_ident(spcname) FROM pg_tablespace t
+        WHERE spcname !~ '^pg_' AND has_tablespace_privilege(t.oid, 'CREATE')
+            AND EXISTS (SELECT FROM pg_class WHERE reltablespace = t.oid)
+    LOOP
+        PERFORM set_config('temp_tablespaces', tablespace, true);
+        BEGIN
+            PERFORM count(*) FROM generate_series(1, 2000);
+        EXCEPTION WHEN configuration_limit_exceeded THEN  -- temp_file_limit does not restrict tables
+        END;
+    END LOOP;
+
+    -- A commit waits for the disk and for synchronous standbys only if its transaction has written something.
+    PERFORM setval('raftlog.probed', 1);
+END $$"""
+    return "CREATE SEQUENCE IF NOT EXISTS raftlog.probed", function
+
+
+def try_commit(parameters: dict[str, Any], min_index: int) -> Failure | None:
+    """Connect with these psycopg parameters and commit. Returns None on success, within about twice TIMEOUT.
+
+    The server must have applied the log up to `min_index`.
+    """
+    parameters = parameters | {"connect_timeout": TIMEOUT, "application_name": APPLICATION_NAME, "autocommit": True}
+    try:
+        connection = WatchedConnection.connect(**parameters)
+    except psycopg.Error as error:
+        text = _first_line(error).removeprefix("connection failed: ")
+        return Failure("no_connections" if _NO_CONNECTIONS.search(text) else "unreachable", text)
+    with closing(connection):
+        connection.expire_in(TIMEOUT)  # the server's own timeouts do not apply to a commit
+        try:
+            psycopg.Cursor(connection).execute(_PROBE.format(_LOCK_KEY, min_index).encode(), prepare=False)
+        except errors.ConnectionTimeout:
+            return Failure("timeout", f"a commit did not finish within {TIMEOUT} s")
+        except psycopg.Error as error:
+            return Failure(_CAUSES.get(error.sqlstate or "", "error"), _first_line(error))
+    return None
+
+
+def _first_line(error: psycopg.Error) -> str:
+    return " ".join(str(error).strip().partition("\n")[0].split())

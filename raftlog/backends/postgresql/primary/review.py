@@ -1,0 +1,175 @@
+"""Moves leadership away from a host on whose server a majority cannot commit (rule: primary health).
+
+When a member reports that it cannot commit (primary_probe.py), the leader has every voter probe every voter's server.
+If its own fails for a majority and another's works for one, it hands over to that voter, which then makes itself the
+primary (primary.py). The old leader stays ineligible until a majority can commit on its server again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from raftlog.backends.postgresql.primary.health import PROBE_REQUEST, REPORT_REQUEST, SURVEY_TIMEOUT
+from raftlog.backends.postgresql.primary.keeper import ADDRESS_REQUEST, PrimaryKeeper
+from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.node")
+
+MOVE_REQUEST: Final = "note_primary_move"
+
+PAUSE: Final = 1.0  # seconds between two surveys
+RECHECK_INTERVAL: Final = 2.0  # seconds between surveys of this host's server while it is ineligible
+RESULT_LIFETIME: Final = 10.0  # seconds for which a survey's result answers a report
+FIRST_DELAY: Final = 60.0  # seconds; see MoveBackoff
+LONGEST_DELAY: Final = 900.0
+
+
+class MoveBackoff(NamedTuple):
+    """Limits how often the primary moves, because a fault that the load causes follows it to each new host.
+
+    The first two moves of a series are immediate. Each further one waits for twice as long as the last, starting with
+    FIRST_DELAY. A series ends when no move was needed for FIRST_DELAY after one was allowed. Times are monotonic.
+    """
+
+    moves: int = 0  # in the current series
+    moved_at: float = -inf
+
+    @property
+    def allowed_at(self) -> float:
+        if self.moves < 2:
+            return self.moved_at
+        return self.moved_at + min(FIRST_DELAY * 2.0 ** min(self.moves - 2, 10), LONGEST_DELAY)
+
+    def after_move(self, now: float) -> MoveBackoff:
+        is_new_series = now > self.allowed_at + FIRST_DELAY
+        return MoveBackoff(1 if is_new_series else self.moves + 1, now)
+
+
+class Survey(NamedTuple):
+    """The results of probes. `errors[server][voter]` is "" if that voter can commit there, and missing if unknown."""
+
+    voters: Collection[str]
+    errors: dict[str, dict[str, str]]
+
+    def committers(self, server: str) -> list[str]:
+        return [voter for voter, error in self.errors.get(server, {}).items() if not error]
+
+    def can_serve(self, server: str) -> bool:
+        return len(self.committers(server)) > len(self.voters) // 2
+
+    def describe_failure(self, server: str) -> str:
+        errors = self.errors.get(server, {})
+        failing = sorted(set(self.voters) - set(self.committers(server)))
+        reason = next(filter(None, map(errors.get, failing)), "no answer")
+        return f"{' and '.join(failing)} cannot commit on its database server: {reason}"
+
+
+class PrimaryReview(Component):
+    """Runs the `primary-review` thread. Each field is replaced atomically. `ask` also reaches this node."""
+
+    def __init__(self, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
+        super().__init__(service.state.raft.node_id, service.died)
+        self._state, self._keeper, self._ask = service.state, keeper, ask
+        self._backoff = MoveBackoff()
+        self._last_commit_seen_at = -inf  # when a survey last found a voter that can commit on this host's server
+        self._ineligible_until = -inf
+        self.add_thread("primary-review", self._main)
+
+    def status(self) -> dict[str, Any]:
+        return {"server_failure": self._server_failure}
+
+    @property
+    def _server_failure(self) -> str:
+        return self._state.reasons_not_to_lead["commits_fail"]
+
+    @request(REPORT_REQUEST)
+    def _receive_report(self, arguments: dict[str, Any]) -> bool:
+        """Start a survey. Returns whether a recent one found any voter that can commit on this host's server."""
+        # A late report about the previous primary must not deprive this one of its grace period.
+        if arguments["server"] == self._node_id or not self._keeper.is_primary:
+            self.wake()
+        return clock.monotonic() - self._last_commit_seen_at < RESULT_LIFETIME
+
+    @request(MOVE_REQUEST)
+    def _note_move(self, arguments: dict[str, Any]) -> None:
+        """Any voter may be the next to decide, so each knows the number of "moves" in the current series."""
+        self._backoff = MoveBackoff(int(arguments["moves"]), clock.monotonic())
+
+    def _main(self, set_status: SetStatus) -> None:
+        set_status("waiting for a report that commits fail")
+        while self.wait_for_work(RECHECK_INTERVAL if self._server_failure else None):
+            set_status("having the members probe the servers")
+            if self._server_failure:
+                self._recheck()
+            elif self._state.raft.leadership is not None:
+                self._review()
+            set_status("waiting for a report that commits fail")
+            self.stopping.wait(PAUSE)
+
+    def _survey(self, servers: Collection[str]) -> Survey:
+        voters = self._state.raft.configuration.voters
+        addresses = in_parallel(lambda voter: self._ask(voter, ADDRESS_REQUEST, {}, PEER_TIMEOUT), voters, PEER_TIMEOUT)
+        arguments = {"addresses": {server: addresses[server] for server in servers if server in addresses}}
+        timeout = SURVEY_TIMEOUT + PEER_TIMEOUT
+        answers = in_parallel(lambda voter: self._ask(voter, PROBE_REQUEST, arguments, timeout), addresses, timeout)
+        errors = {
+            server: {voter: answer[server] for voter, answer in answers.items()} for server in arguments["addresses"]
+        }
+        survey = Survey(voters, errors)
+        self._last_commit_seen_at = clock.monotonic() if survey.committers(self._node_id) else -inf
+        return survey
+
+    def _review(self) -> None:
+        """All servers are probed at the same time, so that a stall of all hosts is not blamed on one."""
+        survey = self._survey(self._state.raft.configuration.voters)
+        if survey.can_serve(self._node_id) or clock.monotonic() < self._backoff.allowed_at:
+            return
+        reason = survey.describe_failure(self._node_id)
+        successor = self._state.call_locked(lambda raft, now: _hand_over(raft, now, survey, reason))
+        if not successor:
+            return
+        self._state.prefer_other_leader("commits_fail", reason)
+        logger.warning(
+            "%s hands over to %s, because %s. Fix that server; `manage.py raft status` shows when it works again",
+            self._node_id,
+            successor,
+            reason,
+            extra=log_fields("primary_abandoned", node=self._node_id, peer=successor, reason=reason),
+        )
+        backoff = self._backoff.after_move(clock.monotonic())
+        priority_of = self._state.raft.configuration.priority_of
+        if any(priority_of(voter) < priority_of(self._node_id) for voter in survey.voters):
+            # Its priority would bring leadership back as soon as the server has recovered, and the load with it.
+            self._ineligible_until = backoff.allowed_at + FIRST_DELAY
+        arguments = {"moves": backoff.moves}
+        in_parallel(lambda voter: self._ask(voter, MOVE_REQUEST, arguments, PEER_TIMEOUT), survey.voters, PEER_TIMEOUT)
+
+    def _recheck(self) -> None:
+        survey = self._survey([self._node_id])
+        if not survey.can_serve(self._node_id):
+            self._state.prefer_other_leader("commits_fail", survey.describe_failure(self._node_id))
+        elif (seconds := self._ineligible_until - clock.monotonic()) > 0:
+            self._state.prefer_other_leader("commits_fail", f"its database server must work for {seconds:.0f} s more")
+        else:
+            self._state.prefer_other_leader("commits_fail", "")
+
+
+def _hand_over(raft: Raft, now: float, survey: Survey, reason: str) -> str:
+    """Start a transfer to the voter on whose server the most can commit, and return it, or "". Monitor: held."""
+    if raft.leadership is None or raft.leadership.transfer_to:
+        return ""
+    counts = {server: len(survey.committers(server)) for server in survey.errors if survey.can_serve(server)}
+    for count in sorted(set(counts.values()), reverse=True):
+        if successor := raft.best_successor(now, [server for server in counts if counts[server] == count]):
+            raft.transfer_leadership(successor, now, reason)
+            return successor
+    return ""

@@ -1,0 +1,25 @@
+"""The database section of a PostgreSQL snapshot. Implements snapshots.engine.SnapshotEngine, in database.py."""
+
+from raftlog.backends.postgresql.snapshot.database import (
+    dry_run,
+    estimated_size,
+    install,
+    make,
+    make_durable,
+    replace,
+    run_upkeep,
+    space_to_install,
+    vacuum,
+)
+
+__all__ = [
+    "dry_run",
+    "estimated_size",
+    "install",
+    "make",
+    "make_durable",
+    "replace",
+    "run_upkeep",
+    "space_to_install",
+    "vacuum",
+]

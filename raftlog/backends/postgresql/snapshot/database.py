@@ -1,0 +1,459 @@
+"""The database section of a PostgreSQL snapshot: the SQL output of pg_dump, compressed with gzip.
+
+The format is plain SQL because pg_restore rejects archives from a newer pg_dump, and hosts are upgraded one at a time.
+
+To create a snapshot, a read transaction reads the log position and exports its MVCC snapshot for pg_dump to use.
+
+To install one, a single transaction renames the project's schemas, creates those of the dump under the original names,
+and finally drops the renamed ones. Readers see the old data until the commit, and block only while the old schemas are
+dropped. An extension that is not relocatable, such as PostGIS, is dropped and recreated, which blocks its readers from
+that point. If the role may not move an extension, as is usual for a non-superuser, the transaction instead drops the
+project's objects at the start, and all readers block until it ends.
+
+The `raftlog` schema is local to this host, so it is neither dumped nor replaced. Tablespaces and publications are also
+host-specific and are left out. Owners and privileges are kept (privileges.py).
+
+These functions are stateless. Each runs on the caller's thread and opens its own connection.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from functools import partial
+from pathlib import Path
+from typing import IO, Any, Final
+
+import psycopg
+from django.db import connections
+from psycopg.conninfo import make_conninfo
+from psycopg.pq import Conninfo
+from psycopg.rows import tuple_row
+
+from raftlog.apply.port import port_of
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.backends.postgresql.snapshot import extension_tables
+from raftlog.backends.postgresql.snapshot.sql_dump import load
+from raftlog.exceptions import SnapshotError
+from raftlog.raft.log.access import create_private
+from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
+from raftlog.snapshots.space import Need, Size
+
+POLL: Final = 0.2  # seconds between progress reports
+OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
+
+_DUMP: Final = (
+    "--format=plain",
+    "--encoding=UTF8",
+    "--exclude-schema=raftlog",
+    "--no-blobs",
+    "--compress=1",  # shrinks the text to a third at little cost
+    # The change feed is local to this node.
+    "--exclude-table-data=raftlog_change",
+    "--exclude-table-data=raftlog_changefeed",
+    "--no-tablespaces",
+    "--no-publications",
+    "--no-subscriptions",
+    "--no-unlogged-table-data",
+    "--no-sync",
+)
+# The project may have other defaults for its role, its database or its connections.
+_OWN_SETTINGS: Final = (
+    "SET statement_timeout = 0; SET lock_timeout = 0; SET default_transaction_read_only = off; "
+    "SET default_transaction_isolation = 'read committed'; SET ROLE NONE"
+)
+_SIZE: Final = "pg_database_size(current_database())"
+_OWN_RELATIONS: Final = (
+    "string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm') "
+    f"AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{OLD})'"
+)
+_STORED: Final = (
+    "SELECT oid::regclass::text, pg_total_relation_size(oid) FROM pg_class WHERE relkind IN ('r', 'm') "
+    "AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)' ORDER BY 2"
+)
+_TABLES: Final = (
+    "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'r' "
+    "AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_%' "
+    "AND c.relname NOT IN ('raftlog_change', 'raftlog_changefeed') ORDER BY 1, 2"
+)
+_SCHEMAS: Final = (
+    "SELECT nspname FROM pg_namespace WHERE nspname NOT IN ('raftlog', 'information_schema') "
+    "AND nspname NOT LIKE 'pg\\_%' ORDER BY 1"
+)
+_EXTENSIONS: Final = (
+    "SELECT e.extname, n.nspname, e.extrelocatable FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
+    "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"  # each one after those that it requires
+)
+# Everything in the project's schemas, except extensions and parts of other objects.
+_OBJECTS: Final = f"""
+SELECT object.type, object.identity FROM pg_depend d, pg_identify_object(d.classid, d.objid, 0) AS object
+WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.schema IN ({_SCHEMAS})
+    AND d.classid <> 'pg_extension'::regclass AND NOT EXISTS (
+        SELECT 1 FROM pg_depend part
+        WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i'))"""
+# The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
+_PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
+    IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
+    IF to_regproc('raftlog.capture_row') IS NULL THEN
+        CREATE FUNCTION raftlog.capture_row(kind text, relation oid, before anyelement, after anyelement, path name[])
+        RETURNS boolean LANGUAGE sql AS 'SELECT true';
+    END IF;
+    CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
+    IF to_regprocedure('raftlog.pg_notify(text, text)') IS NULL THEN
+        CREATE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE sql
+        AS 'SELECT pg_catalog.pg_notify($1, $2)';
+    END IF;
+    FOREACH name IN ARRAY ARRAY['raftlog.no_op()', 'raftlog.capture_truncate()'] LOOP
+        IF to_regprocedure(name) IS NULL THEN
+            EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,
+                           'BEGIN RAISE ''this database was restored by raftlog: start its node first''; END');
+        END IF;
+    END LOOP;
+END $$"""
+
+
+def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
+    """Dump the database into an empty file. `started` is called with the position before anything is copied.
+
+    Raises SnapshotError, OSError, and whatever `started` raises.
+    """
+    with _session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
+        port_of(connections[alias]).begin_consistent(connection)
+        started(_read_position(connection, alias))
+        snapshot, size = _value(connection, "pg_export_snapshot()"), _value(connection, _SIZE)
+        with path.open("ab") as file:
+            arguments = (
+                *_DUMP,
+                *extension_tables.write_rows(connection, file),
+                f"--snapshot={snapshot}",
+            )
+            _pg_dump(
+                connection,
+                alias,
+                *arguments,
+                to=file,
+                meanwhile=lambda: on_progress(min(path.stat().st_size, size), size),
+            )
+        rows = {}
+        for schema, name in connection.execute(_TABLES).fetchall():
+            count = _value(connection, f"count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
+            rows[extension_tables.counted_as(schema, name)] = count
+        return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
+
+
+def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
+    """Replace the contents of the database and return its new position. Raises SnapshotError, OSError."""
+    port = port_of(connections[alias])
+    connections[alias].close()
+    what = _failure(path, header, f"could not be installed into DATABASES[{alias!r}]")
+    with _session(alias, what) as connection, port.unblocking(connection):
+        port.end_transactions(connection)
+        position, renamed = _restore(connection, alias, path, header, on_progress)
+        for name in renamed:
+            connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
+        extension_tables.drop_others(connection, header.rows)
+        port.note_replaced(connection)
+        connection.execute("COMMIT")
+    with port.applying():  # completes the schema `raftlog`, and grants what the new tables need
+        pass
+    connections[alias].close()
+    on_progress(header.database_bytes, header.database_bytes)
+    return position
+
+
+def replace(
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
+) -> Position:
+    """Like install(), after `move_aside` has made a copy of the old database."""
+    with _session(alias, f"the transactions on DATABASES[{alias!r}] could not be ended") as connection:
+        port_of(connections[alias]).end_transactions(connection)  # a prepared one may have locked a table
+    move_aside()
+    return install(alias, path, header, on_progress)
+
+
+def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
+    """Restore in a transaction that is rolled back. Raises SnapshotError, OSError.
+
+    If the database is live, a scratch database is used so that the restore holds no locks that the site needs.
+    """
+    with contextlib.ExitStack() as stack:
+        where = {"dbname": stack.enter_context(_scratch_database(alias))} if is_live else {}
+        what = _failure(path, header, "cannot be restored on this host")
+        connection = stack.enter_context(_session(alias, what, **where))
+        stack.enter_context(port_of(connections[alias]).unblocking(connection))
+        position, _ = _restore(connection, alias, path, header, on_progress)
+        connection.execute("ROLLBACK")
+        return position
+
+
+def make_durable(alias: str) -> int:
+    """Return the applied index that would survive a power failure. Raises SnapshotError.
+
+    The state machine commits asynchronously, and one synchronous commit makes all earlier ones durable.
+    """
+    with _session(alias, f"DATABASES[{alias!r}] could not be made durable") as connection:
+        position = _read_position(connection, alias)
+        connection.execute("SET synchronous_commit = on")
+        connection.execute("SELECT pg_logical_emit_message(true, 'raftlog', '')")
+        return position.index
+
+
+def dump(alias: str, target: Path) -> None:
+    """Write the whole database to a file for pg_restore. It is not a snapshot. Raises SnapshotError, OSError."""
+    create_private(target)
+    with _session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
+        _pg_dump(connection, alias, "--format=custom", f"--file={target}")
+
+
+def estimated_size(alias: str) -> Size:
+    """Return the size of the database. The dump is smaller because it is compressed and has no indexes."""
+    with _session(alias, f"could not determine the size of DATABASES[{alias!r}]") as connection:
+        return Size(int(_value(connection, _SIZE)))
+
+
+def space_to_install(alias: str, size: Size) -> list[Need]:
+    """PostgreSQL does not report the free space of its server's disks."""
+    return []
+
+
+# Upkeep
+
+
+def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
+    """Rewrite one table at a time. Like apply, this cancels the transactions that block it. Raises SnapshotError."""
+    with _session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
+        before, tables = _value(connection, _SIZE), connection.execute(_STORED).fetchall()
+        done, total = 0, sum(size for _, size in tables)
+        with port_of(connections[alias]).unblocking(connection):
+            for name, size in tables:
+                _run(connection, f"VACUUM (FULL, ANALYZE) {name}", partial(on_progress, done, total))
+                done += size
+        return before, _value(connection, _SIZE)
+
+
+def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
+    """Apply cancels the statement if it blocks a schema entry, so it gets a second attempt."""
+    with _session(alias, f"{statement.sql} failed") as connection:
+        connection.execute("SELECT set_config('search_path', %s, false)", (statement.search_path,))
+        connection.execute("SELECT set_config('role', %s, false)", (statement.role,))
+        try:
+            _run(connection, statement.sql, meanwhile)
+        except psycopg.errors.QueryCanceled:
+            _run(connection, statement.sql, meanwhile)
+
+
+def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], object]) -> None:
+    """Run a long statement, and cancel it if `meanwhile` raises."""
+    meanwhile()
+    with ThreadPoolExecutor(1, "raftlog-statement") as pool:
+        running = pool.submit(connection.execute, sql.encode())
+        try:
+            while wait([running], POLL).not_done:
+                meanwhile()
+        except BaseException:
+            connection.cancel()
+            raise
+        running.result()
+
+
+# The old content
+
+
+def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
+    """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
+    names = [name for (name,) in connection.execute(_SCHEMAS).fetchall()]
+    extensions = [row for row in connection.execute(_EXTENSIONS).fetchall() if row[1] in names]
+    renamed = [f"{OLD}{number}" for number in range(len(names))]
+    for name, other in zip(names, renamed, strict=True):
+        connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {other}".encode())
+    kept = {"public", *(schema for _, schema, _ in extensions)} & set(names)
+    for name in sorted(kept):
+        connection.execute(f"CREATE SCHEMA {quoted(name)}; GRANT USAGE ON SCHEMA {quoted(name)} TO PUBLIC".encode())
+    for extension, schema, is_relocatable in extensions:
+        name, where = quoted(extension), f"SCHEMA {quoted(schema)}"
+        if not is_relocatable:  # dependent extensions are dropped too, and recreated later in this loop
+            connection.execute(f"DROP EXTENSION IF EXISTS {name} CASCADE".encode())
+        connection.execute(f"CREATE EXTENSION IF NOT EXISTS {name} {where}".encode())
+        if is_relocatable:
+            connection.execute(f"ALTER EXTENSION {name} SET {where}".encode())
+    return renamed
+
+
+# The new content
+
+
+def _restore(
+    connection: psycopg.Connection[Any], alias: str, path: Path, header: SnapshotHeader, on_progress: Progress
+) -> tuple[Position, list[str]]:
+    """Begin a transaction, and load the snapshot in it. Returns its position, and the schemas with the old content."""
+    connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
+    connection.execute(_PLACEHOLDERS)
+    try:
+        with connection.transaction():
+            renamed = _rename_schemas(connection)
+    except psycopg.errors.InsufficientPrivilege:
+        renamed = []
+        for kind, name in connection.execute(_OBJECTS).fetchall():
+            connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
+    # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
+    site_role = port_of(connections[alias]).site_role(connection)
+    with load(connection, path, header.database_bytes, on_progress, site_role):
+        connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
+    position = _read_position(connection, alias)
+    if (position.index, position.term) != (header.index, header.term):
+        raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}: use another one")
+    return position, renamed
+
+
+def _failure(path: Path, header: SnapshotHeader, what: str) -> str:
+    return f"the snapshot {path}, made by {header.server}, {what}"
+
+
+@contextlib.contextmanager
+def _scratch_database(alias: str) -> Iterator[str]:
+    """Create an empty database on the same server, and drop it afterwards. Yields its name."""
+    with _session(alias, f"could not create a scratch database next to DATABASES[{alias!r}]") as connection:
+        # A fixed name lets the next run drop what a killed run left behind. The lock serializes concurrent runs.
+        name = f"raftlog_scratch_{_value(connection, 'oid FROM pg_database WHERE datname = current_database()')}"
+        connection.execute("SELECT pg_advisory_lock(hashtext(%s))", (name,))
+        drop = f"DROP DATABASE IF EXISTS {name} WITH (FORCE)".encode()
+        connection.execute(drop)
+        try:
+            connection.execute(f"CREATE DATABASE {name} {_scratch_options(connection, alias)}".encode())
+        except psycopg.errors.InsufficientPrivilege as error:
+            raise SnapshotError(
+                f"a backup is verified by restoring it into a scratch database: {error}. As a superuser, run "
+                f"ALTER ROLE {quoted(connection.info.user)} CREATEDB"
+            ) from error
+        try:
+            yield name
+        finally:
+            connection.execute(drop)
+
+
+def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
+    """Prefer the template of Django's test databases, which may have extensions that only a superuser can create."""
+    if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
+        return f"TEMPLATE {quoted(template)}"
+    options = "format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
+    own, default = (_value(connection, f"{options} WHERE datname = {n}") for n in ("current_database()", "'template1'"))
+    return "" if own == default else f"TEMPLATE template0 {own}"
+
+
+# Connections and programs
+
+
+@contextlib.contextmanager
+def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
+    """Open a separate connection in autocommit mode, bypassing Django and raftlog."""
+    parameters = _parameters(alias) | overrides
+    with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
+        connection.execute(_OWN_SETTINGS)
+        yield connection
+
+
+def _read_position(connection: psycopg.Connection[Any], alias: str) -> Position:
+    return read_position(connection, f"DATABASES[{alias!r}]", psycopg.errors.UndefinedTable)
+
+
+def _value(connection: psycopg.Connection[Any], selected: str) -> Any:
+    return connection.execute(f"SELECT {selected}".encode()).fetchall()[0][0]
+
+
+def _source(alias: str) -> str:
+    """Return pg_dump's argument for the database. Every user of the host can read it, so it has no secrets."""
+    known = {option.keyword.decode() for option in Conninfo.get_defaults()} - _secret_options()
+    source = {name: value for name, value in _parameters(alias).items() if name in known}
+    return f"--dbname={make_conninfo(**source)}"
+
+
+def _secret_options() -> set[str]:
+    options = Conninfo.get_defaults()
+    return {each.keyword.decode() for each in options if each.dispchar == b"*" or each.keyword.startswith(b"scram_")}
+
+
+@contextlib.contextmanager
+def _environment(connection: psycopg.Connection[Any], alias: str) -> Iterator[dict[str, str]]:
+    """Yield the environment in which pg_dump finds the secrets that _source() omits. Raises SnapshotError.
+
+    Only the password has a variable. The others, such as `sslpassword`, need a connection service file.
+    """
+    environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
+    parameters = _parameters(alias)
+    names = sorted(name for name in _secret_options() - {"password"} if parameters.get(name))
+    if not names:
+        yield environment
+        return
+    if service := parameters.get("service") or os.environ.get("PGSERVICE"):  # libpq reads only one service
+        raise SnapshotError(
+            f"pg_dump cannot be given {', '.join(names)} privately, because DATABASES[{alias!r}] uses the connection "
+            f"service {service!r}. Move that from OPTIONS into the service file"
+        )
+    with tempfile.NamedTemporaryFile("w", prefix="raftlog-", encoding="utf-8") as file:
+        file.writelines(["[raftlog]\n", *(f"{name}={parameters[name]}\n" for name in names)])
+        file.flush()
+        yield environment | {"PGSERVICEFILE": file.name, "PGSERVICE": "raftlog"}
+
+
+def _parameters(alias: str) -> dict[str, Any]:
+    connection = connections[alias]
+    own = port_of(connection).node_parameters()
+    return {**connection.get_connection_params(), **own, "cursor_factory": psycopg.Cursor}
+
+
+def _pg_dump(
+    connection: psycopg.Connection[Any],
+    alias: str,
+    *arguments: str,
+    to: IO[bytes] | None = None,
+    meanwhile: Callable[[], object] = lambda: None,
+) -> None:
+    """Run pg_dump to completion, calling `meanwhile` periodically. Raises SnapshotError."""
+    if shutil.which("pg_dump") is None:
+        raise SnapshotError(
+            "pg_dump is not installed, but PostgreSQL snapshots require it. Install the PostgreSQL client package "
+            "(postgresql-client on Debian), in the server's version or newer"
+        )
+    command = ["pg_dump", _source(alias), *arguments]
+    with _environment(connection, alias) as environment, tempfile.TemporaryFile() as errors:
+        with subprocess.Popen(command, stdout=to, stderr=errors, env=environment) as process:
+            try:
+                while process.poll() is None:
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.wait(POLL)
+                    meanwhile()
+            except BaseException:
+                process.kill()
+                raise
+        if process.returncode:
+            errors.seek(0)
+            output = errors.read().decode("utf-8", "replace").strip()
+            raise SnapshotError(
+                f"pg_dump failed ({process.returncode}): {output}. "
+                "Check that pg_dump is at least as new as the server, and run `manage.py raft check`"
+            )
+
+
+@contextlib.contextmanager
+def _session(alias: str, what: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
+    """Like connected(), but convert driver errors to a SnapshotError whose message begins with `what`."""
+    try:
+        with connected(alias, **overrides) as connection:
+            yield connection
+    except psycopg.errors.InsufficientPrivilege as error:
+        hint = (
+            "the site's role must own the database (ALTER DATABASE … OWNER TO …), and the node's role must be a member "
+            "of each role that owns an object (GRANT … TO …)"
+        )
+        raise SnapshotError(f"{what}: {str(error).strip()}; {hint}") from error
+    except psycopg.Error as error:
+        if error.diag.source_function == "get_role_oid":
+            hint = "Have a superuser create that role on this host's server (CREATE ROLE …)"
+            raise SnapshotError(f"{what}: {error.diag.message_primary}. {hint}") from error
+        raise SnapshotError(f"{what}: {str(error).strip()}. See PostgreSQL's log, and try again") from error

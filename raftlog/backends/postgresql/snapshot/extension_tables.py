@@ -1,0 +1,83 @@
+"""The tables that belong to PostgreSQL's extensions, such as spatial_ref_sys, in a snapshot.
+
+pg_dump writes only the rows that an extension declares to be the user's, and expects CREATE EXTENSION to bring back
+the rest. But a project can change those too, and another host's release of the extension may bring other rows. A
+snapshot therefore begins with all rows of these tables, which the project's tables may need in order to be loaded.
+
+The functions are stateless, and run in the caller's transaction.
+"""
+
+from __future__ import annotations
+
+import gzip
+from collections.abc import Collection
+from contextlib import suppress
+from typing import IO, Any, Final
+
+import psycopg
+
+from raftlog.apply.transactions.table_schema import READ_ONLY_EXTENSION_SQL, quoted
+from raftlog.backends.postgresql.snapshot.sql_dump import EXTENSION_ROWS, PREAMBLE, heading
+
+_TABLES: Final = f"""
+SELECT e.extname, n.nspname, c.relname, c.relpersistence = 'p' AND NOT {READ_ONLY_EXTENSION_SQL}
+FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid JOIN pg_class c ON c.oid = d.objid
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE d.classid = 'pg_class'::regclass AND d.deptype = 'e' AND c.relkind = 'r' ORDER BY 2, 3"""
+# Each extension follows those that it requires.
+_CREATE: Final = """
+SELECT concat(CASE WHEN nspname !~ '^pg_' THEN format('CREATE SCHEMA IF NOT EXISTS %I; ', nspname) END,
+    format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %I;', extname, nspname))
+FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace ORDER BY e.oid"""
+# The tables may have triggers already, and may refer to each other.
+_WITHOUT_TRIGGERS: Final = "SET session_replication_role = replica; SET raftlog.capture = off;\n"
+_WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\n"
+
+
+def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str]:
+    """Write the start of a dump. Returns the options that make pg_dump leave out the rows of these tables."""
+    tables = {f"{quoted(row[1])}.{quoted(row[2])}": row[3] for row in connection.execute(_TABLES.encode())}
+    if any(tables.values()):
+        connection.execute(
+            "SET LOCAL datestyle = ISO; SET LOCAL intervalstyle = postgres; SET LOCAL extra_float_digits = 3"
+        )
+        with gzip.GzipFile("", "wb", 1, file, mtime=0) as dump:
+            dump.write(heading("extensions", "EXTENSION"))
+            dump.writelines(f"{sql}\n".encode() for (sql,) in connection.execute(_CREATE.encode()))
+            dump.write(_WITHOUT_TRIGGERS.encode())
+            for name in filter(tables.get, tables):
+                dump.write(heading(EXTENSION_ROWS, "TABLE") + f"DELETE FROM ONLY {name};\n".encode())
+                dump.write(heading(EXTENSION_ROWS, "TABLE DATA") + f"COPY {name} FROM stdin;\n".encode())
+                with connection.cursor() as cursor, cursor.copy(f"COPY {name} TO STDOUT".encode()) as copy:
+                    dump.writelines(copy)
+                dump.write(b"\\.\n")
+            dump.write(_WITH_TRIGGERS.encode() + heading("pg_dump", PREAMBLE))
+        file.flush()
+    return [f"--exclude-table-data={name}" for name in tables]
+
+
+def drop_others(connection: psycopg.Connection[Any], counted: Collection[str]) -> bool:
+    """Drop each extension with a replicated table that is not in `counted`. Returns whether there was one.
+
+    If a snapshot lacks such a table, no other host has its rows.
+    """
+    tables = connection.execute(_TABLES.encode()).fetchall()
+    others = {
+        extension for extension, *name, is_replicated in tables if is_replicated and counted_as(*name) not in counted
+    }
+    for extension in others:
+        connection.execute(f"DROP EXTENSION IF EXISTS {quoted(extension)} CASCADE".encode())
+    return bool(others)
+
+
+def reset(connection: psycopg.Connection[Any]) -> None:
+    """Recreate the extensions that have replicated tables, if the role may, so that the log can fill those again."""
+    statements = connection.execute(_CREATE.encode()).fetchall()
+    with suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
+        if drop_others(connection, ()):
+            connection.execute("".join(sql for (sql,) in statements).encode())
+
+
+def counted_as(schema: str, table: str) -> str:
+    """Return the name of a table in the header of a snapshot."""
+    return table if schema == "public" else f"{schema}.{table}"

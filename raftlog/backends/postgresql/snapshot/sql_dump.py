@@ -1,0 +1,176 @@
+"""Loads the SQL of pg_dump through an open transaction, so that the caller decides whether it commits.
+
+The dump is adapted in four ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
+are kept. Rows are loaded even if a CHECK constraint rejects them by now (rule: repeated checks). Finally, the project's
+schemas stay visible to functions, because pg_dump clears `search_path`, which breaks any CHECK, index or generated
+column whose function calls another by an unqualified name.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import io
+import re
+from collections.abc import Iterable, Iterator
+from itertools import takewhile
+from pathlib import Path
+from typing import IO, Any, Final, cast
+
+import psycopg
+
+from raftlog.backends.postgresql.apply import check_constraints
+from raftlog.backends.postgresql.snapshot import privileges
+from raftlog.backends.sqlite3.schema.computed import SEARCH_EVERY_SCHEMA
+from raftlog.snapshots.file import Progress
+from raftlog.sql.tokens import TokenKind, postgresql_tokens
+
+COPY_BYTES: Final = 256 << 10
+PREAMBLE: Final = "PREAMBLE"  # the type of what precedes pg_dump's first object
+EXTENSION_ROWS: Final = "rows of an extension"  # the name of those, which precede all of the project's objects
+
+# The comment that pg_dump prints before each object.
+_HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
+_COPY_END: Final = b" FROM stdin;\n"
+_SETTING: Final = re.compile(rb"SET (\w+) = .*;\n")
+_OWN_FUNCTIONS: Final = """
+SELECT format('%I.%I(%s)', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid))
+FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p.prokind = 'f'
+    AND NOT EXISTS (SELECT 1 FROM unnest(p.proconfig) AS setting WHERE setting LIKE 'search\\_path=%')
+    AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"""
+_OWN_TABLES: Final = """
+SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND c.relkind = 'r'"""
+
+
+def heading(name: str, kind: str) -> bytes:
+    """Return the comment that begins an object of the dump."""
+    return f"-- Name: {name}; Type: {kind}; Schema: -; Owner: -\n".encode()
+
+
+@contextlib.contextmanager
+def load(
+    connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress, site_role: str
+) -> Iterator[None]:
+    """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
+    privileges.prepare(connection)
+    are_schemas_open = True
+    with (
+        path.open("rb") as file,
+        gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump,
+        contextlib.ExitStack() as until_loaded,
+    ):
+        functions: list[str] | None = None
+        for kind, name, sql in _objects(dump):
+            if kind == PREAMBLE.encode():
+                _run_preamble(connection, sql)
+            elif kind in (b"ACL", b"DEFAULT ACL"):  # they follow the objects and their owners
+                if are_schemas_open:
+                    privileges.reset_schemas(connection)
+                    are_schemas_open = False
+                privileges.restore_grants(connection, sql)
+            elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
+                # From PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path.
+                if functions is None and name != EXTENSION_ROWS.encode():
+                    functions = [function for (function,) in connection.execute(_OWN_FUNCTIONS)]
+                    _alter(connection, functions, "SET search_path FROM CURRENT")
+                    tables = [oid for (oid,) in connection.execute(_OWN_TABLES)]
+                    until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
+                with connection.cursor() as cursor, cursor.copy(sql) as copy:
+                    for block in _rows(dump):
+                        copy.write(block)
+                        on_progress(file.tell(), size)
+            else:
+                _create(connection, kind, name, sql, site_role)
+    if are_schemas_open:
+        privileges.reset_schemas(connection)
+    yield
+    _alter(connection, functions or [], "RESET search_path")
+    connection.execute("RESET search_path")
+
+
+def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: bytes, site_role: str) -> None:
+    if kind == b"SCHEMA":
+        sql = sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1)
+        if name == b"public":
+            privileges.restore_public_schema(connection, sql)
+        else:
+            connection.execute(sql)
+        privileges.open_schemas(connection)
+        connection.execute(SEARCH_EVERY_SCHEMA)
+    elif kind == b"CHECK CONSTRAINT":  # it follows the rows if it is NOT VALID, or if it depends on its table
+        check_constraints.run_statement(
+            connection.cursor(), sql.decode(), lambda text: connection.execute(text.encode())
+        )
+    elif kind == b"EXTENSION":
+        privileges.create_extension(connection, sql, site_role)
+    elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
+        connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
+    elif kind == b"MATERIALIZED VIEW DATA":  # its query runs as the view's owner, to whom policies may apply
+        connection.execute(b"SET row_security = on;" + sql)
+    else:
+        connection.execute(sql)
+
+
+def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield each object's type, name and SQL. After a COPY, the caller reads the rows."""
+    kind, name, unrestrict = PREAMBLE.encode(), b"", b""
+    lines: list[bytes] = []
+    for line in dump:
+        heading = _HEADING.match(line)
+        if heading and not _is_in_quotes(sql := b"".join(lines)):  # a function's body may quote such a comment
+            yield kind, name, sql
+            kind, name, lines = heading["type"], heading["name"], []
+        elif kind == PREAMBLE.encode() and line.startswith(b"\\restrict "):  # a command for psql, as is its counterpart
+            unrestrict = line.replace(b"\\", b"\\un", 1)
+        elif kind == b"TABLE DATA" and line.endswith(_COPY_END):
+            yield kind, name, b"".join([*lines, line])
+            lines = []
+        elif line != unrestrict:
+            lines.append(line)
+    yield kind, name, b"".join(lines)
+
+
+def _is_in_quotes(sql: bytes) -> bool:
+    """Return whether the text ends inside a string or function body, whose opening quote is then a lone token."""
+    text = re.sub(r"\$\d+", "", sql.decode())  # parameters in a body that is not quoted (BEGIN ATOMIC)
+    return any(token.kind == TokenKind.OTHER and token.text in "'$\"" for token in postgresql_tokens(text))
+
+
+def _run_preamble(connection: psycopg.Connection[Any], sql: bytes) -> None:
+    known = {name.encode() for (name,) in connection.execute("SELECT lower(name) FROM pg_settings")}
+    connection.execute(_SETTING.sub(lambda setting: setting[0] if setting[1].lower() in known else b"", sql))
+    connection.execute(SEARCH_EVERY_SCHEMA)
+
+
+def _alter(connection: psycopg.Connection[Any], functions: list[str], action: str) -> None:
+    for function in functions:
+        connection.execute(f"ALTER FUNCTION {function} {action}".encode())
+
+
+def _rows(dump: Iterable[bytes]) -> Iterator[bytearray]:
+    """The rows of one COPY in blocks, up to the line that ends it."""
+    block = bytearray()
+    for line in takewhile(lambda line: line != b"\\.\n", dump):
+        block += line
+        if len(block) >= COPY_BYTES:
+            yield block
+            block = bytearray()
+    yield block
+
+
+class PartReader(io.RawIOBase):
+    """A stream over `size` bytes of a file, starting at `offset`."""
+
+    def __init__(self, file: IO[bytes], offset: int, size: int) -> None:
+        self._file = file
+        self._end = file.seek(offset) + size
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: bytearray) -> int:  # type: ignore[override]
+        data = self._file.read(min(len(buffer), self._end - self._file.tell()))
+        buffer[: len(data)] = data
+        return len(data)

@@ -1,0 +1,109 @@
+"""Inspects, adopts and moves a whole SQLite database. apply.administration.Administration documents the methods."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from raftlog.apply.administration import Administration, Query
+from raftlog.apply.transactions.fingerprint import EMPTY
+from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.backends.sqlite3.own_connection import connect
+from raftlog.operations.backup.empty import path_aside, rename_aside
+from raftlog.raft.log.access import adopt_database
+
+MAX_PROBLEMS: Final = 20  # that each integrity check reports
+
+_PROJECT_TABLES: Final = rf"""
+SELECT 'main', name FROM sqlite_master
+WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name NOT IN ({OWN_TABLES_SQL})
+    AND sql NOT LIKE 'CREATE VIRTUAL TABLE%'
+ORDER BY name"""
+
+
+class DatabaseAdministration(Administration):
+    dialect = {
+        "bytes": "blob",
+        "key": "integer",
+        "options": " WITHOUT ROWID",
+        "empty": f"x'{EMPTY.hex()}'",
+        "row_key": "id",
+    }
+
+    @property
+    def _path(self) -> Path:
+        return Path(str(self.connection.settings_dict["NAME"]))
+
+    @contextmanager
+    def querying(self) -> Iterator[Query]:
+        if not self._path.exists():  # or the database is in memory
+            yield lambda sql: []
+            return
+        # Only a writable connection can roll back the journal that a killed process has left.
+        mode = "rw" if Path(f"{self._path}-journal").exists() else "ro"
+        with self.connection.wrap_database_errors, closing(connect(self.alias, self._path, mode)) as raw:
+            yield lambda sql: raw.execute(sql).fetchall()
+
+    def project_tables(self, query: Query) -> list[tuple[str, str]]:
+        return [(schema, name) for schema, name in query(_PROJECT_TABLES)]
+
+    def own_schemas(self, query: Query) -> list[str]:
+        return ["main"] if query("SELECT 1 FROM sqlite_master WHERE name = 'raftlog_appliedindex'") else []
+
+    def has_table(self, name: str) -> bool:
+        with self.connection.cursor() as cursor:
+            cursor.execute("SELECT count(*) FROM sqlite_master WHERE name = %s", [name])
+            return bool(cursor.fetchone()[0])
+
+    def check_integrity(self) -> tuple[str, list[str]]:
+        """This uses a separate read-only connection, so that writers are not blocked."""
+        with self.connection.wrap_database_errors, closing(connect(self.alias, self._path, "ro")) as raw:
+            rows = raw.execute(f"PRAGMA integrity_check({MAX_PROBLEMS})").fetchall()
+            problems = [f"integrity_check: {text}" for (text,) in rows if text != "ok"]
+            for table, row_id, parent, _ in raw.execute("PRAGMA foreign_key_check").fetchmany(MAX_PROBLEMS):
+                problems.append(f"foreign_key_check: row {row_id} of {table} refers to a missing row of {parent}")
+        return "integrity_check and foreign_key_check are ok", problems
+
+    def modules(self) -> list[str]:
+        with self.connection.cursor() as cursor:
+            cursor.execute("PRAGMA module_list")
+            return [name for (name,) in cursor.fetchall()]
+
+    def prepare_adoption(self) -> None:
+        adopt_database(str(self._path))
+
+    def allow_writes(self) -> None:
+        """A new connection can write if the file's permissions allow it."""
+
+    def drop_own_objects(self, statements: Sequence[str]) -> None:
+        """raftlog's functions and triggers are not stored in the file."""
+        with closing(sqlite3.connect(self._path)) as raw:
+            raw.executescript("; ".join(["BEGIN IMMEDIATE", *statements, "COMMIT"]))
+
+    def move_aside(self, data_dir: Path, stamp: str) -> list[str]:
+        """Rename the file together with its journal, which SQLite finds by the file's name.
+
+        The journal holds committed rows, so it has both names during the rename. A crash cannot separate them.
+        """
+        self.connection.close()
+        path = self._path.absolute()
+        kept, exists = path_aside(path, stamp), path.exists()
+        for suffix in ("-wal", "-journal"):
+            with suppress(FileNotFoundError):
+                os.link(f"{path}{suffix}", f"{kept}{suffix}")
+        if exists:
+            rename_aside(path, kept)
+        for suffix in ("-wal", "-shm", "-journal"):
+            Path(f"{path}{suffix}").unlink(missing_ok=True)
+            with suppress(OSError):
+                os.chmod(f"{kept}{suffix}", 0o600)
+        with suppress(OSError):  # a file of another user keeps the mode that it had as the database
+            kept.chmod(0o600)
+        return [f"{path} is now {kept}"] if exists else []
+
+    def preserve(self, data_dir: Path, stamp: str) -> list[str]:
+        return self.move_aside(data_dir, stamp)

@@ -1,0 +1,150 @@
+"""Detects commands that may violate a deferred foreign key on SQLite.
+
+Django's foreign keys are deferred until the commit, which many entries share. One entry could violate a key and a later
+one repair it, whereas alone the first would fail. Batches differ between nodes, but results must not. PostgreSQL needs
+no guard, because each command has a transaction of its own there.
+
+SQLite counts violations, but reveals the count only by refusing a COMMIT. Two changes can raise the count: writing a
+child row that has no parent, and removing a parent row that has children. TEMP triggers watch for both and flag the
+entry as *suspect*. A suspect entry is retried in a transaction of its own, where the COMMIT decides its result, so a
+false alarm only costs time. Like SQLite's own check, the triggers compare by the parent's affinity and collation.
+
+If the project's schema has triggers, `recursive_triggers` stays off so that their behaviour does not change. A REPLACE
+can then delete a parent unnoticed, and it changes capture for the rest of its transaction, so commands are not batched.
+
+Only commands need this, because certification checks the foreign keys of other entries. Creating the triggers takes
+longer than most migrations, so after a schema change it is put off until the next command.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from typing import Final
+
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from raftlog.apply.port import BatchGuard
+from raftlog.apply.transactions.table_schema import ForeignKey, quoted
+from raftlog.backends.sqlite3.schema.table_schema import Schema, affinity
+
+FLAG_FUNCTION: Final = "raftlog_suspect"
+BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
+_FIRST_TRIGGER: Final = "SELECT 1 FROM sqlite_temp_master WHERE name = 'raftlog_fk0_insert' LIMIT 1"
+
+
+class DeferredKeyGuard(BatchGuard):
+    """Uses TEMP triggers to detect entries that may violate a foreign key."""
+
+    def __init__(self, connection: BaseDatabaseWrapper) -> None:
+        self._connection = connection
+        self.can_batch = True  # whether entries may share a transaction; begin() sets it
+        # The driver's connection, and the schema_version for which connected() last created the triggers.
+        self._raw: sqlite3.Connection
+        self._schema_version = -1
+        self._sees_all = True  # whether the project's schema has no triggers
+        self._has_made = False  # whether connected() has created any trigger
+        self._watches = True  # whether connected() creates the triggers; changed when begin() returns False
+        # Set by the triggers, and cleared by begin() and after each entry.
+        self._suspect = False
+
+    def connected(self) -> None:
+        """Called after each connect, outside a transaction."""
+        raw: sqlite3.Connection = self._connection.connection
+        self._raw = raw
+        raw.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        raw.execute("PRAGMA journal_mode = WAL").fetchall()
+        # After a power failure, the node reapplies any lost entries from its own log.
+        raw.execute("PRAGMA synchronous = NORMAL")
+        # In memory, the journal of a statement that changes a large table would be as large as the table.
+        raw.execute("PRAGMA temp_store = FILE")
+        if not self._watches:
+            return
+        sqlite3.Connection.create_function(raw, FLAG_FUNCTION, 0, self._raise_flag)  # the subclass reserves the name
+        self._schema_version = self._read_schema_version()
+        keys = foreign_keys(raw)
+        has_triggers = "SELECT EXISTS (SELECT 1 FROM main.sqlite_master WHERE type = 'trigger')"
+        is_recursive = not raw.execute(has_triggers).fetchone()[0]
+        self._sees_all = is_recursive
+        # Without this, the rows that REPLACE deletes would not fire DELETE triggers.
+        raw.execute(f"PRAGMA recursive_triggers = {'ON' if is_recursive else 'OFF'}")
+        for number, (key, is_same_affinity) in enumerate(keys):
+            for statement in watching_triggers(number, key, is_same_affinity=is_same_affinity):
+                raw.execute(statement)
+        self._has_made = bool(raw.execute(_FIRST_TRIGGER).fetchall())
+
+    def begin(self, *, has_commands: bool = True) -> bool:
+        """Called at the start of each transaction. Returns False if the guard needs a new connection."""
+        self._suspect = False
+        self.can_batch = self._sees_all or not has_commands
+        is_ready = self._read_schema_version() == self._schema_version if self._watches else not has_commands
+        if is_ready and has_commands and self.can_batch and self._has_made:
+            # A schema entry drops the triggers, even if its statements change nothing.
+            is_ready = bool(sqlite3.Cursor(self._raw).execute(_FIRST_TRIGGER).fetchall())
+        if not is_ready:
+            self._watches = has_commands
+        return is_ready
+
+    def check_entry(self) -> bool:
+        """Return whether the last entry may have violated a foreign key, which only its own commit can tell."""
+        is_suspect, self._suspect = self._suspect, False
+        return is_suspect
+
+    def has_missed(self) -> bool:
+        """Called before the commit. Returns whether an entry changed the schema, leaving the guard out of date."""
+        (is_deferring,) = self._raw.execute("PRAGMA defer_foreign_keys").fetchone()
+        return is_deferring or (self._watches and self._read_schema_version() != self._schema_version)
+
+    def _read_schema_version(self) -> int:
+        return int(sqlite3.Cursor(self._raw).execute("PRAGMA main.schema_version").fetchall()[0][0])
+
+    def _raise_flag(self) -> None:
+        self._suspect = True
+
+
+def foreign_keys(raw: sqlite3.Connection) -> list[tuple[ForeignKey, bool]]:
+    """Return every valid foreign key. SQLite refuses all writes to the child table of an invalid one.
+
+    Each comes with a flag for whether child and parent columns store values identically, so that they compare without
+    conversion.
+    """
+    schema = Schema(raw)
+    found = []
+    for child in schema.table_names():
+        for key in schema.foreign_keys(child):
+            of_child, of_parent = (schema.declared_types(name) for name in (child, key.parent))
+            if len(key.columns) == len(key.parent_columns) and of_parent.keys() >= set(key.parent_columns):
+                pairs = zip(key.columns, key.parent_columns, strict=True)
+                found.append((key, all(_same_storage(of_child[a], of_parent[b]) for a, b in pairs)))
+    return found
+
+
+def _same_storage(one: str, other: str) -> bool:
+    """Return whether two declared types store values identically."""
+    return affinity(one) == affinity(other) or {affinity(one), affinity(other)} == {"INTEGER", "NUMERIC"}
+
+
+def watching_triggers(number: int, key: ForeignKey, *, is_same_affinity: bool) -> list[str]:
+    """Return TEMP triggers that raise the flag whenever a row may violate this foreign key."""
+    child, parent = f"main.{quoted(key.table)}", f"main.{quoted(key.parent)}"
+    pairs = [(quoted(column), quoted(to)) for column, to in zip(key.columns, key.parent_columns, strict=True)]
+    flag = f"BEGIN SELECT {FLAG_FUNCTION}(); END"
+    # NEW and OLD have no affinity of their own, so the parent's is applied to the child's value, as SQLite does.
+    has_key = " AND ".join(f"NEW.{column} IS NOT NULL" for column, _ in pairs)
+    same_parent = " AND ".join(f"{to} = NEW.{column}" for column, to in pairs)
+    orphan = f"{has_key} AND NOT EXISTS (SELECT 1 FROM {parent} WHERE {same_parent})"
+    still_there = " AND ".join(f"{to} = OLD.{to}" for _, to in pairs)
+    # In this direction the child's affinity would apply, so if the affinities differ, any child row counts.
+    has_children = " AND ".join(f"OLD.{to} = {column}" for column, to in pairs) if is_same_affinity else "1"
+    left_alone = (
+        f"NOT EXISTS (SELECT 1 FROM {parent} WHERE {still_there}) "
+        f"AND EXISTS (SELECT 1 FROM {child} WHERE {has_children})"
+    )
+    columns = ", ".join(column for column, _ in pairs)
+    to_columns = ", ".join(to for _, to in pairs)
+    return [
+        f"CREATE TEMP TRIGGER raftlog_fk{number}_insert AFTER INSERT ON {child} WHEN {orphan} {flag}",
+        f"CREATE TEMP TRIGGER raftlog_fk{number}_update AFTER UPDATE OF {columns} ON {child} WHEN {orphan} {flag}",
+        f"CREATE TEMP TRIGGER raftlog_fk{number}_parent_delete AFTER DELETE ON {parent} WHEN {left_alone} {flag}",
+        f"CREATE TEMP TRIGGER raftlog_fk{number}_parent_update AFTER UPDATE OF {to_columns} ON {parent} "
+        f"WHEN {left_alone} {flag}",
+    ]

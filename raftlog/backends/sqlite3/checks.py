@@ -1,0 +1,58 @@
+"""Finds the errors that are specific to SQLite, for raftlog.checks. Each is a code, a message and a hint."""
+
+from __future__ import annotations
+
+import os
+import re
+import sqlite3
+from collections.abc import Iterator
+from typing import Any, Final
+
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
+from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
+from raftlog.backends.sqlite3.sql import pragmas
+
+# The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
+OLDEST_SQLITE: Final = (3, 35, 0)
+PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)
+# A single migration may switch these, but init_command would also switch them for the node's connection.
+CONNECTION_DEFAULTS: Final = {"foreign_keys": pragmas.ON, "legacy_alter_table": pragmas.OFF}
+
+
+def find_in_options(connection: Any) -> Iterator[tuple[str, str, str]]:
+    """E016, E017: OPTIONS, and the version of SQLite."""
+    alias, options = connection.alias, connection.settings_dict["OPTIONS"]
+    isolation = options.get("isolation", "serializable")
+    if isolation not in ("serializable", "snapshot"):
+        message = f"DATABASES[{alias!r}]['OPTIONS']['isolation'] is {isolation!r}."
+        yield "E016", message, "Use 'serializable' (the default) or 'snapshot'."
+    for name, value in PRAGMA_SETTING.findall(str(options.get("init_command", "")).lower()):
+        if pragmas.refusal(name, value) or value not in CONNECTION_DEFAULTS.get(name, [value]):
+            message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."
+            yield "E016", message, "Remove that statement, because replication depends on this setting."
+    if sqlite3.sqlite_version_info < OLDEST_SQLITE:
+        needed = ".".join(map(str, OLDEST_SQLITE))
+        message = f"This Python uses SQLite {sqlite3.sqlite_version}, but raftlog requires {needed} or newer."
+        yield "E017", message, "Use a Python that is linked to a newer SQLite."
+
+
+def find_in_schema(connection: Any) -> Iterator[tuple[str, str, str]]:
+    """E019: tables and triggers that cannot be replicated."""
+    alias = connection.alias
+    if not os.path.exists(str(connection.settings_dict["NAME"])):  # the node has yet to create it from the log
+        return
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "SELECT type, name FROM main.sqlite_master"
+            " WHERE type = 'trigger' OR sql LIKE 'CREATE VIRTUAL TABLE%%' ORDER BY 1, 2"
+        )
+        found = cursor.fetchall()
+        virtual_tables = read_virtual_tables(lambda sql: cursor.execute(sql).fetchall())
+    for kind, name in found:
+        if (lack := cannot_replay_virtual()) and (kind == "table" or not can_switch_triggers_off()):
+            described = "virtual table" if kind == "table" else kind
+            message = f"DATABASES[{alias!r}] has the {described} {name}, which {lack}."
+            yield "E019", message, "Alternatively, drop it and do its work in the application."
+    for reason in virtual_tables.refused.values():
+        yield "E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", FILL_OTHERWISE

@@ -1,0 +1,356 @@
+"""The database section of a SQLite snapshot, written and read with SQLite's backup API (rule: installed snapshots).
+
+A snapshot is created in one read transaction on a separate connection. In WAL mode this blocks no writer, although the
+WAL grows until it ends.
+
+To install one, a single transaction writes the pages into the existing file under the host's write lock. Transactions
+that are already open keep reading the old data. After a crash, the file holds either the old or the new data. A new
+file, which no application may open yet, uses a rollback journal meanwhile, so that its pages are written only once.
+
+A snapshot is first converted in a file next to the database if it has a different page size, or if its indexes may
+hold values computed by another SQLite release.
+
+The backup API copies pages rather than rows, so it preserves rowids, which VACUUM INTO may change. This matters because
+nodes identify rows by rowid in tables without a primary key.
+
+These functions are stateless. They run on the caller's thread and open their own connections.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sqlite3
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+from django.db import connections
+
+from raftlog.apply.dispatch import REBUILD_ADVICE
+from raftlog.apply.port import port_of
+from raftlog.apply.transactions.table_schema import TableSchema, quoted
+from raftlog.backends.sqlite3.own_connection import connect, file_uri
+from raftlog.backends.sqlite3.schema.computed import has_computed_keys
+from raftlog.backends.sqlite3.schema.table_schema import Schema
+from raftlog.exceptions import SnapshotError
+from raftlog.raft.log.access import create_private, make_database
+from raftlog.snapshots.file import (
+    Contents,
+    Position,
+    Progress,
+    SnapshotHeader,
+    make_durable_file,
+    read_position,
+    rename_durably,
+)
+from raftlog.snapshots.space import Need, Size, require_space
+
+STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
+BUSY_TIMEOUT_MS: Final = 60_000
+READERS_TIMEOUT_MS: Final = 2_000  # how long a vacuum waits for readers of the old pages before it returns
+PROGRESS_STEPS: Final = 20_000  # SQLite virtual machine steps between reports of progress
+
+
+def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
+    """Copy the database into a new file. `started` is called with the position before anything is copied.
+
+    Raises SnapshotError, OSError, and whatever `started` raises.
+    """
+    name = _name(alias)
+    with _errors(f"could not take a snapshot of {name}"), contextlib.ExitStack() as stack:
+        source = stack.enter_context(_connect(name, "ro"))
+        source.execute("BEGIN")
+        started(read_position(source, name, sqlite3.OperationalError))
+        require_space("making a snapshot", [(path, _bytes(source))])
+        # The file is synced as a whole when it is complete, and thrown away if it never is.
+        with _connect(path, "rwc") as target:
+            target.execute("PRAGMA journal_mode = OFF")
+            target.execute("PRAGMA synchronous = OFF")
+            _copy(source, target, on_progress)
+        source.execute("ROLLBACK")
+        target = stack.enter_context(contextlib.closing(connect(alias, path, "rw")))
+        # The copy has inherited the source's WAL mode. A snapshot must be readable without a second file.
+        target.execute("PRAGMA synchronous = OFF")
+        target.execute("PRAGMA journal_mode = DELETE").fetchall()
+        for (table,) in target.execute(_NODE_LOCAL).fetchall():
+            target.execute(f"DELETE FROM {table}")
+        if damage := _damage(target, "quick_check"):
+            raise SnapshotError(f"{name} is damaged, so no snapshot was taken: {damage}. {REBUILD_ADVICE}")
+        virtual_tables = Schema(target).virtual_tables
+        names = [table for (table,) in target.execute(_TABLES).fetchall() if table not in virtual_tables]
+        rows = {table: target.execute(f"SELECT count(*) FROM {quoted(table)}").fetchone()[0] for table in names}
+    return rows, f"SQLite {sqlite3.sqlite_version}"
+
+
+def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
+    """Replace or create the database and return its new position. Raises SnapshotError, OSError."""
+    name = _name(alias)
+    is_file = not name.startswith("file:")
+    if is_file:
+        make_database(name)
+    with _errors(f"the snapshot {path} could not be installed into {name}"), contextlib.ExitStack() as stack:
+        source = stack.enter_context(_connect(path, "ro"))
+        if _computing_tables(source):
+            path = stack.enter_context(_staged(alias, path, _beside(name, path, "staged"), on_progress))
+            source = stack.enter_context(_connect(path, "ro"))
+        stack.enter_context(port_of(connections[alias]).host_write_lock())
+        target = stack.enter_context(_connect(name, "rw"))
+        target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        if is_file and port_of(connections[alias]).is_filling():
+            with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
+                target.execute("PRAGMA journal_mode = DELETE").fetchall()
+        target.execute("PRAGMA synchronous = FULL")
+        _copy(_with_pages_of(alias, target, source, path, stack), target, on_progress)
+        if is_file:
+            target.execute("PRAGMA journal_mode = WAL").fetchall()
+            # The WAL is as large as the snapshot now. This frees its space, unless a reader still needs the old state.
+            target.execute("PRAGMA busy_timeout = 0")
+            target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        return read_position(target, name, sqlite3.OperationalError)
+
+
+def replace(
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
+) -> Position:
+    """Like install(), but into a new file, because the old one may be damaged. `move_aside` moves the old one away."""
+    name = _name(alias)
+    with (
+        _errors(f"the snapshot {path} could not be restored to {name}"),
+        _staged(alias, path, _beside(name, path, "staged"), on_progress) as staged,
+    ):
+        with _connect(staged, "rw") as new:
+            position = read_position(new, str(path), sqlite3.OperationalError)
+            new.execute("PRAGMA journal_mode = WAL").fetchall()
+        make_durable_file(staged)
+        move_aside()
+        rename_durably(staged, Path(name))
+    return position
+
+
+def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
+    """Restore into a scratch file, check its tables and indexes, and remove it. Raises SnapshotError, OSError."""
+    scratch = _beside(_name(alias), path, f"scratch-{os.getpid()}")
+    with (
+        _errors(f"the snapshot {path} cannot be restored on this host"),
+        _staged(alias, path, scratch, on_progress),
+        contextlib.closing(connect(alias, scratch, "rw")) as restored,
+    ):
+        if damage := _damage(restored, "integrity_check"):
+            raise SnapshotError(f"the database in {path} is damaged: {damage}. Make a snapshot on another host")
+        return read_position(restored, str(path), sqlite3.OperationalError)
+
+
+def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
+    """Install a compact copy of the database in its place. Raises SnapshotError, OSError.
+
+    A plain VACUUM renumbers the rows of tables without a primary key. VACUUM INTO does not in practice, but SQLite
+    makes no promise, so the copy is checked first.
+    """
+    name = _name(alias)
+    with _errors(f"{name} could not be vacuumed"), contextlib.ExitStack() as stack:
+        stack.enter_context(port_of(connections[alias]).host_write_lock())
+        target = stack.enter_context(contextlib.closing(connect(alias, name, "rw")))
+        before, size = _bytes(target), _bytes(target, "page_count - freelist_count")
+        copy = stack.enter_context(_scratch(Path(f"{name}-vacuum")))
+        require_space("a vacuum", [(copy, 2 * size)])  # the copy, and the WAL
+
+        def report() -> None:
+            on_progress(min(copy.stat().st_size, size), 2 * size)
+
+        target.set_progress_handler(report, PROGRESS_STEPS)
+        target.execute("VACUUM INTO ?", (str(copy),))
+        target.set_progress_handler(None, 0)
+        source = stack.enter_context(contextlib.closing(connect(alias, copy, "ro")))
+        if table := _renumbered_table(source, Path(name)):
+            raise SnapshotError(
+                f"{name} was not vacuumed, because SQLite {sqlite3.sqlite_version} would change the rowids of {table} "
+                "on this host only. Give that table an INTEGER PRIMARY KEY"
+            )
+        target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        target.execute("PRAGMA synchronous = FULL")
+        _copy(source, target, lambda done, total: on_progress(total + done, 2 * total))
+        target.execute(f"PRAGMA busy_timeout = {READERS_TIMEOUT_MS}")
+        target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        return before, _bytes(target)
+
+
+def make_durable(alias: str) -> int:
+    """Return the applied index that would survive a power failure. Raises SnapshotError, OSError."""
+    name = _name(alias)
+    with _errors(f"{name} could not be made durable"), _connect(name, "rw") as connection:
+        connection.execute("PRAGMA synchronous = FULL")
+        (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
+        if name.startswith("file:"):
+            return int(index)
+        # Sync the WAL first. Its pages are part of the database even if a reader blocks the checkpoint below.
+        if (wal := Path(f"{name}-wal")).exists():
+            make_durable_file(wal)
+        connection.execute("PRAGMA busy_timeout = 0")
+        # A checkpoint syncs the WAL and then the database. This code must not open the database file to sync it:
+        # closing the descriptor would drop the locks of all connections of this process (POSIX).
+        connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        return int(index)
+
+
+def estimated_size(alias: str) -> Size:
+    name = _name(alias)
+    with _errors(f"could not determine the size of {name}"), _connect(name, "ro") as connection:
+        return Size(_bytes(connection), bool(_computing_tables(connection)))
+
+
+def space_to_install(alias: str, size: Size) -> list[Need]:
+    """The database file grows. Unless it is new, all pages pass through the WAL first."""
+    name = _name(alias)
+    if name.startswith("file:"):
+        return []
+    growth = max(0, size.bytes - (os.path.getsize(name) if os.path.exists(name) else 0))
+    uses_wal = not port_of(connections[alias]).is_filling()
+    return [(Path(name), growth + size.bytes * (uses_wal + size.is_staged))]
+
+
+# The change feed is local to this node.
+_NODE_LOCAL: Final = "SELECT name FROM sqlite_master WHERE name IN ('raftlog_change', 'raftlog_changefeed')"
+_TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name"
+
+
+def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: Progress) -> None:
+    (page_size,) = source.execute("PRAGMA page_size").fetchone()
+
+    def report(status: int, remaining: int, total: int) -> None:
+        on_progress((total - remaining) * page_size, total * page_size)
+
+    source.backup(target, pages=STEP_PAGES, progress=report)
+
+
+def _bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
+    sql = f"SELECT ({pages}) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
+    return int(connection.execute(sql).fetchall()[0][0])
+
+
+def _damage(connection: sqlite3.Connection, check: str) -> str:
+    """Return the problems that the PRAGMA `check` finds. A row that fails a CHECK must not prevent backups."""
+    connection.execute("PRAGMA ignore_check_constraints = ON")
+    return "; ".join(text for (text,) in connection.execute(f"PRAGMA {check}(3)") if text != "ok")
+
+
+def _beside(name: str, snapshot: Path, suffix: str) -> Path:
+    """A path on the disk of the database `name`. The snapshot's own directory may be read-only."""
+    return Path(f"{snapshot if name.startswith('file:') else name}-{suffix}")
+
+
+def _computing_tables(connection: sqlite3.Connection) -> list[str]:
+    schema = Schema(connection)
+    return [table for table in schema.table_names() if has_computed_keys(connection, table)]
+
+
+@contextlib.contextmanager
+def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iterator[Path]:
+    """Copy the snapshot's database to `staged` and rebuild its computed indexes. Remove the copy on exit.
+
+    SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption.
+    """
+    with _scratch(staged):
+        with _connect(path, "ro") as source, _connect(staged, "rw") as target:
+            require_space("restoring a snapshot", [(staged, _bytes(source))])
+            target.execute("PRAGMA synchronous = OFF")
+            _copy(source, target, on_progress)
+        with contextlib.closing(connect(alias, staged, "rw")) as target:
+            target.execute("PRAGMA journal_mode = DELETE").fetchall()
+            for table in _computing_tables(target):
+                try:
+                    target.execute(f"REINDEX main.{quoted(table)}")
+                except sqlite3.IntegrityError as error:
+                    raise SnapshotError(
+                        f"SQLite {sqlite3.sqlite_version} cannot rebuild the indexes of {table} in {path}: {error}. "
+                        "Install the release that created the snapshot; `raft backup --show` prints its version"
+                    ) from error
+        yield staged
+
+
+@contextlib.contextmanager
+def _scratch(path: Path) -> Iterator[Path]:
+    """Create an empty database file, replacing one that a killed process has left. Remove it on exit."""
+
+    def remove() -> None:
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            Path(f"{path}{suffix}").unlink(missing_ok=True)
+
+    remove()
+    try:
+        make_database(str(path))
+        yield path
+    finally:
+        remove()
+
+
+def _with_pages_of(
+    alias: str, target: sqlite3.Connection, source: sqlite3.Connection, path: Path, stack: contextlib.ExitStack
+) -> sqlite3.Connection:
+    """Return a connection to the data of `source` with the target's page size, which is fixed in WAL mode.
+
+    Raises SnapshotError.
+    """
+    (wanted,) = target.execute("PRAGMA page_size").fetchone()
+    (mode,) = target.execute("PRAGMA journal_mode").fetchone()
+    (given,) = source.execute("PRAGMA page_size").fetchone()
+    if mode != "wal" or wanted == given:
+        return source
+    converted = path.with_name(f"{path.name}.pages")
+    stack.callback(converted.unlink, missing_ok=True)
+    create_private(converted)
+    with contextlib.closing(connect(alias, path, "ro")) as snapshot:
+        snapshot.execute(f"PRAGMA page_size = {wanted}")
+        snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))
+    made = stack.enter_context(contextlib.closing(connect(alias, converted, "ro")))
+    if table := _renumbered_table(made, path):
+        raise SnapshotError(
+            f"this host's database has pages of {wanted} bytes, but the snapshot has pages of {given}, and SQLite "
+            f"{sqlite3.sqlite_version} changes the rowids of {table} when converting. Stop this host's "
+            "processes and run `manage.py raft repair --database`. Then create the new file with "
+            f"`sqlite3 FILE 'PRAGMA page_size = {given}; VACUUM'`, and start the node"
+        )
+    return made
+
+
+def _renumbered_table(copy: sqlite3.Connection, original: Path) -> str:
+    """Return a table whose rowids matter and differ between the two databases, or "" if there is none."""
+    copy.execute("ATTACH ? AS snapshot", (file_uri(original.absolute(), "ro"),))
+    schema = Schema(copy)
+    for table in schema.supported_tables():
+        # A full-text index identifies rows by rowid, even if the table has another key.
+        is_indexed = table.watched is not None and "WITHOUT ROWID" not in schema.definition(table.name)
+        if (table.hidden_key or is_indexed) and _has_other_rowids(copy, table):
+            return table.name
+    copy.execute("DETACH snapshot")
+    return ""
+
+
+def _has_other_rowids(connection: sqlite3.Connection, table: TableSchema) -> bool:
+    name, rowid = quoted(table.name), quoted(table.columns[0]) if table.hidden_key else "rowid"
+    sql = f"SELECT 1 FROM (SELECT {rowid} FROM main.{name} EXCEPT SELECT {rowid} FROM snapshot.{name}) LIMIT 1"
+    return bool(connection.execute(sql).fetchall())
+
+
+def _name(alias: str) -> str:
+    """Return the database's path. Only an in-memory database, as used in tests, may be a URI. Raises SnapshotError."""
+    name = str(connections[alias].settings_dict["NAME"])
+    if name.startswith("file:") and "mode=memory" not in name:
+        raise SnapshotError(f"DATABASES[{alias!r}]['NAME'] is the URI {name!r}, which cannot be synced. Give a path")
+    return name if name.startswith("file:") else str(Path(name).absolute())
+
+
+def _connect(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
+    """A bare connection, for copying pages and reading raftlog's own tables. Anything else needs connect()."""
+    return contextlib.closing(sqlite3.connect(file_uri(name, mode), uri=True, isolation_level=None))
+
+
+@contextlib.contextmanager
+def _errors(what: str) -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        raise SnapshotError(
+            f"{what}: {error}. Check the file, its permissions and the free space on its disk, and that the project's "
+            "connections have the functions and collations that the schema uses"
+        ) from error

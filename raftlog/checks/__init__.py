@@ -1,0 +1,365 @@
+"""raftlog's system checks. Errors (E…) stop the project; warnings (W…) flag what may not work as intended.
+
+Each is explained in docs/reference/checks.md, but a hint must be enough by itself, because the documentation is not
+installed with the package. raftlog.conf validates the RAFTLOG setting (E001 to E010).
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+from django.apps import apps
+from django.conf import settings as django_settings
+from django.core import checks
+from django.core.checks import CheckMessage
+from django.core.exceptions import ImproperlyConfigured
+from django.core.files.storage import FileSystemStorage
+from django.core.management import get_commands
+from django.db import connections, models, router
+from django.db.utils import load_backend
+
+from raftlog import conf
+from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
+from raftlog.backends.base import ReplicatedWrapper
+from raftlog.backends.creation import is_test_database
+from raftlog.backends.sqlite3 import checks as sqlite_checks
+from raftlog.commands.registry import registry
+from raftlog.conf import Settings
+from raftlog.conf.aliases import is_second_alias
+from raftlog.exceptions import DatabaseNotAdopted
+from raftlog.operations.ask import made_certificates
+from raftlog.operations.backup.local_state import IN_PROCESS_CACHES
+from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
+from raftlog.raft.transport.certificates import HOW_TO_MAKE
+from raftlog.snapshots.published import why_path_is_published, why_storage_is_published
+from raftlog.snapshots.unreplicated import refuse_unreplicated
+from raftlog.utils.program import reword
+from raftlog.utils.staleness import local_reads
+
+TAG: Final = "raftlog"
+# Commands that show raftlog's warnings. On every `migrate` and `shell`, they would bury more important output.
+WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check"})
+
+
+# A check's implementation. It is only called with valid raftlog settings.
+Finder = Callable[[Settings], Iterator[CheckMessage]]
+Check = Callable[..., list[CheckMessage]]
+
+
+def check(
+    *,
+    tag: str = TAG,
+    deploy: bool = False,
+    raftlog_engine: bool = False,
+    multi_node: bool = False,
+    shown_by: str = "check",
+) -> Callable[[Finder], Check]:
+    """Register a function as a system check.
+
+    Args:
+        tag, deploy: Passed to Django's register().
+        raftlog_engine: Run it only if the replicated alias has a raftlog ENGINE and is among those being checked.
+        multi_node: Run it only if the cluster has more than one member.
+        shown_by: An additional command that shows its warnings.
+    """
+
+    def declare(find: Finder) -> Check:
+        def run(app_configs: Any = None, databases: Any = None, **kwargs: Any) -> list[CheckMessage]:
+            try:
+                settings = conf.load_settings()
+            except conf.SettingsError:
+                return []  # check_settings() reports it
+            alias = settings.database
+            is_requested = tag != checks.Tags.database if databases is None else alias in databases
+            if raftlog_engine and not (is_requested and _has_raftlog_engine(alias)):
+                return []
+            if multi_node and len(settings.members) < 2:
+                return []
+            with local_reads():
+                return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]
+
+        run.__name__, run.__doc__ = find.__name__, find.__doc__
+        checks.register(run, tag, deploy=deploy)
+        return run
+
+    return declare
+
+
+def _shows_warnings(shown_by: str) -> bool:
+    """Return whether the current command shows warnings. Outside a management command, they are always shown."""
+    command = "".join(sys.argv[1:2])
+    return command not in get_commands() or bool({command, " ".join(sys.argv[1:3])} & {*WARNING_COMMANDS, shown_by})
+
+
+def error(code: str, message: str, hint: str) -> CheckMessage:
+    return checks.Error(reword(message), hint=reword(hint), id=f"raftlog.{code}")
+
+
+def warning(code: str, message: str, hint: str) -> CheckMessage:
+    return checks.Warning(reword(message), hint=reword(hint), id=f"raftlog.{code}")
+
+
+def _has_raftlog_engine(alias: str) -> bool:
+    try:
+        return issubclass(load_backend(connections.settings[alias]["ENGINE"]).DatabaseWrapper, ReplicatedWrapper)
+    except (KeyError, ImproperlyConfigured):  # other checks report these
+        return False
+
+
+# RAFTLOG
+
+
+@checks.register(TAG)
+def check_settings(app_configs: Any = None, **kwargs: Any) -> list[CheckMessage]:
+    """E001 to E010: RAFTLOG itself, key by key."""
+    return [error(problem.code, problem.message, problem.hint) for problem in conf.find_problems()]
+
+
+@check()
+def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
+    """E010: a wss:// address has no certificate. raftlog.conf must allow this so that `raft certificates` can run."""
+    has_own = settings.tls_certificate and settings.tls_key
+    if settings.uses_tls and not has_own and not made_certificates(settings):
+        yield error("E010", f"{settings.address} needs a certificate.", f"{HOW_TO_MAKE[0].upper()}{HOW_TO_MAKE[1:]}.")
+
+
+@check()
+def check_backups(settings: Settings) -> Iterator[CheckMessage]:
+    """E004: BACKUP_STORAGE is not an alias in STORAGES."""
+    known = django_settings.STORAGES
+    if settings.backup_storage and settings.backup_storage not in known:
+        message = f"RAFTLOG['BACKUP_STORAGE'] is {settings.backup_storage!r}, which is not in STORAGES."
+        yield error("E004", message, f"Add it there, or use one of {', '.join(known)}.")
+
+
+@check()
+def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
+    """E025, W018: backups or the log are among the files that the site serves (rule: private copies)."""
+    alias = settings.backup_storage
+    # The node and `migrate` continue, so that the site stays up. Whatever would write a backup refuses by itself.
+    is_reported = _shows_warnings("check") and sys.argv[1:3] != ["raft", "run"]
+    if alias and is_reported and (reason := why_storage_is_published(alias, settings.cluster)):
+        message = f"The site could publish the backups in STORAGES[{alias!r}], because {reason}."
+        yield error("E025", message, "Give that storage a location or bucket of its own, which nothing serves.")
+    if reason := why_path_is_published(settings.data_dir):
+        message = f"The site could publish the log and the snapshots, because {reason}."
+        yield warning("W018", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")
+
+
+@check(deploy=True)
+def check_wire(settings: Settings) -> Iterator[CheckMessage]:
+    """W012: traffic between hosts is not encrypted."""
+    if addresses := readable_on_the_wire(settings.members.values()):
+        message = (
+            "Traffic is not encrypted, so anyone on the network can read every row that is written "
+            f"({', '.join(addresses)})."
+        )
+        yield warning(READABLE, message, f"{HOW_TO_ENCRYPT} {HOW_TO_SILENCE}")
+
+
+# The replicated database
+
+
+@check()
+def check_database(settings: Settings) -> Iterator[CheckMessage]:
+    """E011 to E014, W003: the alias that holds the replicated state."""
+    alias = settings.database
+    if alias not in connections.settings:
+        known = ", ".join(sorted(connections.settings))
+        hint = f"Set it to one of them ({known}), or add it to DATABASES."
+        yield error("E011", f"RAFTLOG['DATABASE'] is {alias!r}, which is not in DATABASES.", hint)
+        return
+    vendor, options = connections[alias].vendor, connections[alias].settings_dict
+    if vendor not in ("sqlite", "postgresql"):
+        message = f"DATABASES[{alias!r}] is {vendor}, which cannot be replicated."
+        yield error("E013", message, "Use SQLite or PostgreSQL for it, or set RAFTLOG['DATABASE'] to such an alias.")
+    if vendor == "sqlite" and _is_memory_or_uri(str(options["NAME"])) and not is_test_database(alias):
+        message = f"DATABASES[{alias!r}] is in memory or a file: URI, so the node cannot sync it to disk."
+        yield error("E012", message, f"Set DATABASES[{alias!r}]['NAME'] to a file path.")
+    if not options["AUTOCOMMIT"]:
+        message = f"DATABASES[{alias!r}]['AUTOCOMMIT'] is False, so every proposal is made inside a transaction."
+        yield error("E014", message, "Remove the option. A proposal inside an open transaction would wait for itself.")
+    if options["ATOMIC_REQUESTS"] and registry.known():
+        message = f"DATABASES[{alias!r}]['ATOMIC_REQUESTS'] is on, so a view cannot propose a command."
+        yield warning(
+            "W003", message, "Turn it off, or mark the views that propose with @transaction.non_atomic_requests."
+        )
+
+
+def _is_memory_or_uri(name: str) -> bool:
+    # Django's test runner uses this name, so it is not a mistake in the settings.
+    if name.startswith("file:memorydb_"):
+        return False
+    return name == ":memory:" or name.startswith("file:")
+
+
+@check(deploy=True)
+def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
+    """W013: the SQLite file is accessible to every user on the host."""
+    if settings.database not in connections.settings or connections[settings.database].vendor != "sqlite":
+        return
+    name = Path(str(connections[settings.database].settings_dict["NAME"]))
+    if name.is_file() and name.stat().st_mode & 0o007:
+        message = f"Every user on this host can open {name}, and could block all writes by holding its locks."
+        yield warning("W013", message, f"Restrict access with: chmod o= {name}*")
+
+
+@check()
+def check_engine(settings: Settings) -> Iterator[CheckMessage]:
+    """E015, E024, W016: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
+    replicated = settings.database
+    for alias in connections.settings:
+        if is_second_alias(alias, replicated):
+            if _has_raftlog_engine(replicated) and not _has_raftlog_engine(alias):
+                message = f"DATABASES[{alias!r}] is the replicated database, but its writes are not replicated."
+                yield warning("W016", message, f"Give it the ENGINE of DATABASES[{replicated!r}].")
+            if _has_raftlog_engine(replicated) or not _has_raftlog_engine(alias):
+                continue
+        if alias != replicated and _has_raftlog_engine(alias) and not is_test_database(alias):
+            message = f"DATABASES[{alias!r}] has a raftlog ENGINE, but RAFTLOG['DATABASE'] is {replicated!r}."
+            hint = (
+                "Only one database is replicated. If this alias means the same one, give both the same ENGINE, NAME, "
+                "HOST and PORT. Otherwise give it a stock ENGINE, or set RAFTLOG['DATABASE'] to it."
+            )
+            yield error("E015", message, hint)
+    if replicated in connections.settings and not _has_raftlog_engine(replicated):
+        connection = connections[replicated]
+        engine, backend = connection.settings_dict["ENGINE"], connection.vendor.replace("sqlite", "sqlite3")
+        ours = ENGINES.get(engine) or ENGINES.get(f"django.db.backends.{backend}", "raftlog.backends.sqlite3")
+        message = f"DATABASES[{replicated!r}] has the ENGINE {engine}, which cannot be replicated."
+        yield error("E024", message, f"Set its ENGINE to {ours!r}.")
+
+
+@check(raftlog_engine=True)
+def check_options(settings: Settings) -> Iterator[CheckMessage]:
+    """E016, E017, W005: OPTIONS of the replicated alias, and the version of SQLite."""
+    connection = connections[settings.database]
+    if connection.vendor == "sqlite":
+        yield from (error(*found) for found in sqlite_checks.find_in_options(connection))
+
+
+@check()
+def check_references(settings: Settings) -> Iterator[CheckMessage]:
+    """E018: relations between the replicated alias and another one, which no database can enforce."""
+
+    def is_replicated(model: type[models.Model]) -> bool:
+        alias = router.db_for_write(model)
+        return alias == settings.database or is_second_alias(alias, settings.database)
+
+    if len(connections.settings) < 2:
+        return
+    across = sorted(
+        f"{model._meta.label}.{field.name}"
+        for model in apps.get_models(include_auto_created=True)
+        for field in model._meta.get_fields()
+        if isinstance(field, (models.ForeignKey, models.ManyToManyField))
+        and field.model is model
+        and isinstance(target := field.remote_field.model, type)
+        and is_replicated(model) != is_replicated(target)
+    )
+    if across:
+        message = f"{', '.join(across)}: one side is in DATABASES[{settings.database!r}], the other is not."
+        yield error("E018", message, "Put both models in the same database, or store the key in a plain field.")
+
+
+@check()
+def check_snapshots(settings: Settings) -> Iterator[CheckMessage]:
+    """W008: snapshots of PostgreSQL need pg_dump."""
+    alias = settings.database
+    is_postgresql = alias in connections.settings and connections[alias].vendor == "postgresql"
+    if is_postgresql and shutil.which("pg_dump") is None:
+        message = f"pg_dump was not found, so DATABASES[{alias!r}] cannot be backed up or sent to new members."
+        hint = "Install the PostgreSQL client (Debian: postgresql-client), in the server's version or newer."
+        yield warning("W008", message, hint)
+
+
+@check(tag=checks.Tags.database, raftlog_engine=True)
+def check_schema(settings: Settings) -> Iterator[CheckMessage]:
+    """E019: tables and triggers that cannot be replicated."""
+    connection = connections[settings.database]
+    if connection.vendor == "sqlite":
+        yield from (error(*found) for found in sqlite_checks.find_in_schema(connection))
+
+
+@check(tag=checks.Tags.database, raftlog_engine=True)
+def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
+    """E021: the database has unreplicated rows, so it cannot be written to."""
+    if is_test_database(settings.database):
+        return
+    try:
+        refuse_unreplicated(settings)
+    except DatabaseNotAdopted as refused:
+        hint = (
+            "To create a cluster from this data, run `manage.py raft init --adopt`. If another host has already "
+            "created the cluster, `manage.py raft run` explains how to join it."
+        )
+        yield error("E021", f"{refused.found}.", hint)
+
+
+@check(raftlog_engine=True, multi_node=True, shown_by="migrate")
+def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
+    """W010, W011: migrations that break the code that other hosts still run."""
+    if _shows_warnings("migrate"):
+        from raftlog.checks.migrations import find_breaking  # loads the migrations, which few processes need
+
+        yield from (warning(*found) for found in find_breaking(settings.database))
+
+
+# The rest of the project
+
+
+@check(raftlog_engine=True)
+def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
+    """W006: whether requests are retried after a conflict."""
+    middleware = [name for name in django_settings.MIDDLEWARE if name != SERVICE_UNAVAILABLE]
+    if RETRY_CONFLICTS in middleware[1:]:
+        message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
+        yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")
+
+
+@check(multi_node=True)
+def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
+    """W007: sessions are stored on one host only. W015: every request writes its session."""
+    if not apps.is_installed("django.contrib.sessions"):
+        return
+    engine = django_settings.SESSION_ENGINE.rpartition(".")[2]
+    cache = django_settings.CACHES.get(django_settings.SESSION_CACHE_ALIAS, {}).get("BACKEND")
+    if engine == "file" or (engine == "cache" and cache in IN_PROCESS_CACHES):
+        name = django_settings.SESSION_ENGINE
+        message = f"SESSION_ENGINE is {name!r}: other hosts do not know who is logged in on this one."
+        yield warning(
+            "W007", message, "Use django.contrib.sessions.backends.db, which is replicated, or signed_cookies."
+        )
+    if engine in ("db", "cached_db") and django_settings.SESSION_SAVE_EVERY_REQUEST:
+        message = "SESSION_SAVE_EVERY_REQUEST is on, so every page view writes a session and needs a leader."
+        yield warning("W015", message, "Turn it off, or use django.contrib.sessions.backends.signed_cookies.")
+
+
+@check(multi_node=True)
+def check_media(settings: Settings) -> Iterator[CheckMessage]:
+    """W001: uploaded files stay on the host that received them."""
+    fields = [
+        f"{model._meta.label}.{field.name}"
+        for model in apps.get_models()
+        for field in model._meta.get_fields()
+        if isinstance(field, models.FileField)
+        and isinstance(field.storage, FileSystemStorage)
+        and not getattr(field.storage, "is_replicated", False)
+    ]
+    if fields:
+        message = f"Files of {', '.join(fields)} are stored on one host and are not replicated."
+        yield warning("W001", message, "Use raftlog.files.ReplicatedStorage, or storage that all hosts can reach.")
+
+
+@check(multi_node=True)
+def check_caches(settings: Settings) -> Iterator[CheckMessage]:
+    """W002: caches whose contents and invalidations are not visible to other hosts."""
+    aliases = [name for name, options in django_settings.CACHES.items() if options.get("BACKEND") in IN_PROCESS_CACHES]
+    if aliases:
+        message = f"CACHES ({', '.join(map(repr, aliases))}) is local, so other hosts do not see what is cached here."
+        hint = "Use a shared cache such as DatabaseCache, or silence raftlog.W002 if stale entries are harmless."
+        yield warning("W002", message, hint)

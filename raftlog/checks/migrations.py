@@ -1,0 +1,138 @@
+"""System checks for migrations that break the previous release of the code (W010, W011).
+
+Hosts are deployed one after another, but a migration changes the database on all hosts at once, so old code keeps
+running until its host is restarted. That code selects every column it knows, and its INSERTs omit the columns it does
+not know.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from django.apps import apps
+from django.db import DatabaseError, connections
+from django.db.migrations import Migration, operations
+from django.db.migrations.exceptions import BadMigrationError, CircularDependencyError, NodeNotFoundError
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.operations.base import Operation
+from django.db.migrations.state import ModelState
+from django.db.models import Field
+
+from raftlog.apply.administration import administration_of
+from raftlog.conf.locations import is_installed
+
+# You cannot change the migrations of an installed package.
+_STOP_FIRST: Final = (
+    "The migration belongs to an installed package. Stop the application on all hosts while you migrate, and start "
+    "only the new release afterwards. The nodes can keep running."
+)
+
+# Id, message and hint of a system check (raftlog.checks).
+Found = tuple[str, str, str]
+Applied = set[tuple[str, str]]
+OldModels = dict[tuple[str, str], ModelState]
+
+
+def find_breaking(alias: str) -> list[Found]:
+    """Return a warning for each operation in the unapplied migrations that would break older code."""
+    applied = _applied(alias)
+    try:
+        loader = MigrationLoader(None, ignore_no_migrations=True)
+        found: list[Found] = []
+        for label in sorted(loader.migrated_apps - {"raftlog"}):
+            if not is_installed(apps.get_app_config(label).path):
+                found += _messages(loader, label, applied)
+            elif applied is not None:  # otherwise a package's latest migration may be years old
+                found += [(code, text, _STOP_FIRST) for code, text, _ in _messages(loader, label, applied)]
+        return found
+    except (BadMigrationError, CircularDependencyError, NodeNotFoundError):
+        return []  # `migrate` and `makemigrations` report these errors
+
+
+def _applied(alias: str) -> Applied | None:
+    """Return the applied migrations, or None if they are unknown, for example before the database exists."""
+    try:
+        with administration_of(connections[alias]).querying() as query:
+            has_answer = query("SELECT count(*) FROM django_migrations")  # none without a database file
+            return set(query("SELECT app, name FROM django_migrations")) if has_answer else None
+    except DatabaseError:
+        return None
+
+
+def _messages(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Found]:
+    unapplied = list(_unapplied(loader, label, applied))
+    if not unapplied:
+        return
+    old: OldModels = loader.project_state((label, unapplied[0].name), at_end=False).models
+    for migration in unapplied:
+        for operation in _database_operations(migration.operations):
+            if column := _required_column(operation, label, old):
+                yield (
+                    "W010",
+                    f"{migration} adds {column}, which is NOT NULL and has no db_default. Once it is applied, hosts "
+                    "that still run the previous code cannot insert rows into that table.",
+                    "Give the field a db_default, or null=True.",
+                )
+            if gone := _removed_name(operation, label, old):
+                yield (
+                    "W011",
+                    f"{migration} removes or renames {gone}. Once it is applied, hosts that still run the previous "
+                    "code can neither read nor write that table.",
+                    "Remove it from the code first, and from the database in a later release.",
+                )
+
+
+def _unapplied(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Migration]:
+    """Yield the unapplied migrations in order or, if those are unknown, the latest migrations."""
+    leaves = loader.graph.leaf_nodes(label)
+    if applied is None:
+        yield from (loader.graph.nodes[leaf] for leaf in leaves)
+        return
+    if not any(app == label for app, _ in applied):
+        return  # no deployed code uses its tables yet
+    plan = dict.fromkeys(key for leaf in leaves for key in loader.graph.forwards_plan(leaf) if key[0] == label)
+    for key in plan:
+        migration = loader.graph.nodes[key]
+        if key not in applied and not (migration.replaces and applied.issuperset(map(tuple, migration.replaces))):
+            yield migration
+
+
+def _database_operations(given: Iterable[Operation]) -> Iterator[Operation]:
+    for operation in given:
+        if isinstance(operation, operations.SeparateDatabaseAndState):
+            yield from _database_operations(operation.database_operations)
+        else:
+            yield operation
+
+
+def _required_column(operation: Operation, label: str, old: OldModels) -> str:
+    """Return the required column that the operation adds to a table that older code uses, or ""."""
+    if not isinstance(operation, operations.AddField) or (label, operation.model_name_lower) not in old:
+        return ""
+    field: Any = operation.field
+    is_optional = field.null or field.has_db_default() or field.generated or field.many_to_many
+    return "" if is_optional else f"{operation.model_name}.{operation.name}"
+
+
+def _removed_name(operation: Operation, label: str, old: OldModels) -> str:
+    """Describe the column or table that older code uses and that the operation renames or removes, or return ""."""
+    is_removed = isinstance(operation, (operations.RemoveField, operations.DeleteModel))
+    name: str = getattr(operation, "old_name", "") or getattr(operation, "name", "")
+    if isinstance(operation, (operations.RemoveField, operations.RenameField)):
+        model = old.get((label, operation.model_name_lower))
+        field: Field[Any, Any] | None = model.fields.get(name) if model is not None else None
+        if field is None or getattr(field.remote_field, "through", None):  # a `through` model keeps its table
+            return ""
+        what, option = ("the table of", "db_table") if field.many_to_many else ("the column", "db_column")
+        return f"{what} {operation.model_name}.{name}" if is_removed or not getattr(field, option) else ""
+    if isinstance(operation, (operations.DeleteModel, operations.RenameModel, operations.AlterModelTable)):
+        model = old.get((label, name.lower()))
+        options = model.options if model is not None else {"proxy": True}
+        has_table = options.get("managed", True) and not options.get("proxy")
+        is_gone = is_removed or not options.get("db_table")
+        if isinstance(operation, operations.AlterModelTable):
+            default = f"{label}_{name.lower()}"
+            is_gone = (operation.table or default) != (options.get("db_table") or default)
+        return f"the table of {name}" if has_table and is_gone else ""
+    return ""

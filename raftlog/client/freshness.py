@@ -1,0 +1,53 @@
+"""Makes a statement wait until this host's database has every earlier commit that the statement could see.
+
+While the host holds a read lease, a query of tables that are not marked needs no message at all. Any other asks the
+node, which answers once the database is up to date.
+
+Rules: fresh reads, read leases.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping
+
+from raftlog.client.propose import limits
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.table_marks import EVERYTHING
+from raftlog.utils import staleness
+
+# Returns the marks of the tables that a statement may read. It is called only if some tables are marked.
+ReadTables = Callable[[Lease], int]
+
+
+def all_tables(lease: Lease) -> int:
+    return EVERYTHING
+
+
+def marks_of_names(names: Iterable[str], marks_by_name: Mapping[str, int]) -> int:
+    """Return the marks of a query, given all names in its text and the marks of the schema's objects."""
+    marks = 0
+    for name in names:
+        marks |= marks_by_name.get(name, 0)
+    return marks
+
+
+def allowed_staleness() -> float:
+    """Return the seconds by which the next statement may be behind."""
+    return staleness.allowed(limits().max_staleness)
+
+
+def is_fresh(log: TransactionLog, read_tables: ReadTables = all_tables) -> bool:
+    """Return whether a statement can run without wait(). Sends no message."""
+    if allowed := allowed_staleness():
+        return allowed == math.inf  # with a finite limit, wait() renews its confirmation in the background
+    lease = log.read_lease()
+    if lease is None or lease.marks == EVERYTHING:
+        return False
+    return not (lease.marks and lease.marks & read_tables(lease))
+
+
+def wait(log: TransactionLog) -> None:
+    """Block until this host's database is recent enough for the next statement. Raises ReadNotConfirmed."""
+    log.confirm_reads(allowed_staleness())

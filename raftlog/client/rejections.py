@@ -1,0 +1,37 @@
+"""Builds the exception for a transaction that was rejected, before it was proposed or when it was applied."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from django.db import utils
+from django.db.utils import IntegrityError
+
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.exceptions.database import TransactionConflict, TransactionTooLarge, UniqueConflict
+
+
+def too_large(size: int, max_bytes: int, tables: Iterable[str]) -> TransactionTooLarge:
+    return TransactionTooLarge(
+        f"the changes to {', '.join(sorted(set(tables))) or 'the schema'} take {size} bytes, more than "
+        f"RAFTLOG['MAX_TRANSACTION_BYTES'] = {max_bytes}; nothing was changed. Raise that setting on this host, if "
+        f"each host has three times as much free disk space, or divide the rows among {size // max_bytes + 1} or more "
+        "transactions"
+    )
+
+
+def retry_error(reason: str) -> TransactionConflict:
+    return TransactionConflict(f"{reason}; nothing was changed. Retry the transaction")
+
+
+def conflict(apply_result: ApplyResult) -> Exception:
+    """Return the exception to raise at commit for a transaction that was rejected."""
+    if apply_result.kind is ApplyStatus.UNIQUE_CONFLICT:
+        return UniqueConflict(f"a concurrent transaction committed first: {apply_result.reason}. Retry the transaction")
+    if apply_result.kind is ApplyStatus.INTEGRITY:
+        return IntegrityError(apply_result.reason)
+    if apply_result.kind is ApplyStatus.REFUSED:
+        name, _, text = apply_result.reason.partition(": ")
+        kind: type[Exception] = getattr(utils, name)
+        return kind(text)
+    return retry_error(apply_result.reason)

@@ -1,0 +1,132 @@
+"""The `@command` decorator. An application proposes a command, and every node runs it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+
+from raftlog.commands import propose as proposing
+from raftlog.commands.context import CommandContext
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.registry import CommandFunction, Function, registry
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class Command(CommandFunction, Generic[P, R]):
+    """A function that runs on every node, as returned by `@command`.
+
+    Use `propose()` to replicate a call. In a unit test or another command, call it directly with a context.
+    """
+
+    def __call__(self, ctx: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return cast("R", self.function(ctx, *args, **kwargs))
+
+    def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Replicate a call to this command and return its result.
+
+        Pass the function's arguments without the context. Blocks until a majority has stored the command, for at most
+        `RAFTLOG["PROPOSAL_TIMEOUT"]` seconds, and then until this host has applied it. `IntegrityError`, `DataError`
+        and the exceptions listed in `@command(raises=...)` keep their type.
+
+        Raises:
+            CommandFailed: The function raised any other exception. Its changes were rolled back.
+            NotMigrated: The function uses a missing table or column. Its changes were rolled back.
+            NotProposed: The command never reached the log. It is safe to retry.
+            OutcomeUnknown: The call timed out and the command may still commit. Pass `error.proposal_id` to
+                `raftlog.outcome()` to find out.
+            InvalidArguments: The arguments do not match the signature or cannot be encoded.
+            InsideTransaction: Called inside `atomic()` or inside a command.
+        """
+        return cast("R", proposing.propose(self, self.arguments.by_name(args, kwargs)))
+
+    async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Asynchronous version of `propose()`. If you cancel it, the command may still commit."""
+        return cast("R", await proposing.apropose(self, self.arguments.by_name(args, kwargs)))
+
+    def with_options(
+        self,
+        *,
+        timeout: float | None = None,
+        proposal_id: str = "",
+        idempotency_key: str | None = None,
+        idempotency_scope: str = "",
+    ) -> BoundCommand[P, R]:
+        """Set options for a proposal, as in `buy.with_options(timeout=2).propose(item_id=3)`.
+
+        Args:
+            timeout: Seconds to wait for the result, including the time that this host takes to apply the command.
+            proposal_id: The ID of an earlier attempt whose outcome is unknown. The command is applied at most once.
+            idempotency_key: 1 to 200 printable characters. A later proposal with the same key, from any process,
+                returns the recorded result instead of being applied.
+            idempotency_scope: A namespace for the key, of up to 200 characters.
+
+        Returns:
+            An object with `propose()` and `apropose()` methods. They raise `ValueError` for an invalid timeout or ID,
+                `InvalidArguments` for an invalid key, and `IdempotencyKeyReused` if the key belongs to another call.
+        """
+        key = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key is not None else None
+        return BoundCommand(self, timeout=timeout, proposal_id=proposal_id, key=key)
+
+
+class BoundCommand(Generic[P, R]):
+    """A command with proposal options. Immutable, and therefore thread-safe."""
+
+    def __init__(self, command: Command[P, R], **options: Any) -> None:
+        self._command = command
+        self._options = options
+
+    def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        arguments = self._command.arguments.by_name(args, kwargs)
+        return cast("R", proposing.propose(self._command, arguments, **self._options))
+
+    async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        arguments = self._command.arguments.by_name(args, kwargs)
+        return cast("R", await proposing.apropose(self._command, arguments, **self._options))
+
+
+@overload
+def command(function: Callable[Concatenate[CommandContext, P], R], /) -> Command[P, R]: ...
+
+
+@overload
+def command(
+    *,
+    name: str = "",
+    version: int = 1,
+    raises: Iterable[type[Exception]] = (),
+    max_bytes: int | None = None,
+    auto_idempotency_key: bool = True,
+) -> Callable[[Callable[Concatenate[CommandContext, P], R]], Command[P, R]]: ...
+
+
+def command(function: Function | None = None, /, **options: Any) -> Any:
+    """Turn a function into a command. Use it as `@command` or with options, as in `@command(raises=[OutOfStock])`.
+
+    The function takes a `CommandContext` as its first argument and must be deterministic.
+
+    Other Parameters:
+        name (str): The name in the log, by default `"<app label>.<function>"`. Log entries refer to the function by
+            this name, so set it to the old name before you rename or move the function.
+        version (int): Increase it when the arguments or the effect change. Keep the old version for as long as a log
+            may contain it.
+        raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
+        max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.
+        auto_idempotency_key (bool): Whether `IdempotencyMiddleware` derives a key for each proposal from the request's
+            key, so that a repeated request gets the recorded result. Pass False if a result is only valid briefly.
+
+    Returns:
+        (Command): The command, whose `propose()` has the parameters and return type of the function.
+
+    Raises:
+        TypeError: The function is a coroutine or generator function, has no context parameter or takes `*args` or
+            `**kwargs`; an option is invalid; or another command has the same name and version.
+    """
+
+    def declare(function: Function) -> Command[..., Any]:
+        declared: Command[..., Any] = Command(function, **options)
+        registry.add(declared)
+        return declared
+
+    return declare if function is None else declare(function)

@@ -1,0 +1,266 @@
+"""`raftlog.idempotent` runs a transaction at most once per key, as a context manager or a decorator.
+
+The transaction also inserts a row for its key, so either both reach the log or neither does. If two transactions use
+the same key, certification rejects the second, which then finds the first one's row.
+
+Modules with models are imported inside functions, so that this one can be imported before the app registry is ready.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import logging
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from types import TracebackType
+from typing import Any, Final, ParamSpec, TypeVar
+
+from asgiref.sync import iscoroutinefunction
+from django.db import DatabaseError, IntegrityError, connections, transaction
+
+from raftlog.apply.applying import is_applying
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.client import effects, propose
+from raftlog.client.retry import retry_on_conflict
+from raftlog.commands import codec
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.exceptions import InsideTransaction, InvalidArguments, ProposalError
+from raftlog.exceptions.database import TransactionConflict, UniqueConflict
+from raftlog.utils import clock
+
+logger = logging.getLogger("raftlog.backends")
+
+Parameters = ParamSpec("Parameters")
+Result = TypeVar("Result")
+
+_NOT_GIVEN: Final = object()  # the default of `request_fingerprint`, for which None is a valid value
+
+
+class Request:
+    """The value of `with raftlog.idempotent(…) as request`. Not thread-safe.
+
+    Attributes:
+        is_repeat: Whether the key was used before. If so, all changes in the block are rolled back.
+        result: Set it to any value that a command could take as an argument. After the block, it holds the result that
+            was recorded for the key.
+    """
+
+    def __init__(self, name: IdempotencyName, fingerprint: Any, alias: str) -> None:
+        self.key = name.key
+        self.scope = name.scope
+        self.is_repeat = False
+        self.result: Any = None
+        self._alias = alias
+        self._keyed = name.asking("transaction", fingerprint)
+        self._is_discarded = False
+        # _find() sets `_log_time` and `_before`, which is the key's row or None.
+        # `_recorded` is the encoded result. _find() sets it for a repeat, and _close() for a first run.
+
+    def discard(self) -> None:
+        """Roll back all changes in the block and record nothing, so that the key remains unused."""
+        self._is_discarded = True
+
+    # Called by idempotent, inside the transaction
+
+    def _find(self) -> bool:
+        """Look up the key and return whether this is a repeat. Raises IdempotencyKeyReused."""
+        from raftlog.commands import idempotency
+
+        self._log_time = log_time(self._alias)
+        self._before = idempotency.find(self._alias, self._keyed, self._log_time)
+        if self._before is not None and not self._before.has_expired:
+            self.is_repeat = True
+            self._recorded = self._before.result
+        return self.is_repeat
+
+    def _close(self) -> None:
+        """Record the result or roll back. Raises InvalidArguments if it cannot be recorded, and UniqueConflict."""
+        from raftlog.commands import idempotency
+        from raftlog.commands.runner import MAX_RESULT_BYTES
+
+        if self.is_repeat or self._is_discarded:
+            transaction.set_rollback(True, using=self._alias)
+            return
+        self._recorded = codec.encode(self.result)
+        if len(self._recorded) > MAX_RESULT_BYTES:
+            raise InvalidArguments(
+                f"the result under the idempotency key {self.key!r} takes {len(self._recorded)} bytes, the limit is "
+                f"{MAX_RESULT_BYTES}. Record a primary key instead"
+            )
+        try:
+            idempotency.record(
+                self._alias, self._keyed, self._before, index=0, log_time=self._log_time, result=self._recorded
+            )
+        except TransactionConflict:
+            raise
+        except IntegrityError as error:
+            effects.note_conflict()
+            raise UniqueConflict(
+                f"the idempotency key {self.key!r} is in use by a concurrent transaction. Retry this transaction"
+            ) from error
+
+    def _decode_result(self) -> None:
+        """Decode the recorded result. The first run gets it too, so that it sees the same value as a repeat."""
+        if not self._is_discarded or self.is_repeat:
+            self.result = codec.decode(self._recorded)
+
+
+class idempotent:
+    """Run a transaction at most once per key.
+
+    ```python
+    with raftlog.idempotent("order-4711", request_fingerprint={"item": 3}) as request:
+        if not request.is_repeat:
+            request.result = Order.objects.create(item_id=3).pk
+    return request.result
+    ```
+
+    The block is atomic. If the key was used before, its writes are rolled back even if it ignores `is_repeat`. An
+    exception rolls it back and records nothing. If a concurrent transaction with the same key commits first, the block
+    ends as a repeat, unless it is nested in `atomic()`, where the whole transaction must be retried.
+
+    As a decorator, it records the function's return value and returns that for a repeat without calling the function.
+    Conflicts are retried as with `retry_on_conflict`, and each argument below may be a callable that receives the
+    function's arguments.
+
+    ```python
+    @raftlog.idempotent(lambda order_number, item: order_number)
+    def buy(order_number, item): ...
+    ```
+
+    Args:
+        key: 1 to 200 printable characters.
+        scope: A namespace for the key, of up to 200 characters.
+        request_fingerprint: Identifies the request, so that reuse of the key for a different one is detected. Any value
+            that a command could take as an argument. A decorator defaults to the function's name and arguments.
+
+    Raises:
+        IdempotencyKeyReused: The key was used with a different fingerprint or for a command.
+        InvalidArguments: The key, fingerprint or result is too long or cannot be encoded.
+        InsideTransaction: Used inside a command. Give the key to `with_options()` instead.
+        TransactionConflict: The transaction conflicted. Any other error of a commit can occur too.
+        TypeError: The decorated function is a coroutine function, or the object was entered twice.
+    """
+
+    def __init__(
+        self,
+        key: str | Callable[..., str],
+        *,
+        scope: str | Callable[..., str] = "",
+        request_fingerprint: Any = _NOT_GIVEN,
+    ) -> None:
+        self._key = key
+        self._scope = scope
+        self._fingerprint = request_fingerprint
+        # The transaction of a `with` statement, or None until it is entered.
+        self._block: AbstractContextManager[Request] | None = None
+
+    def __enter__(self) -> Request:
+        if callable(self._key) or callable(self._scope):
+            raise TypeError("idempotent(): only the decorator accepts a callable as key or scope. Pass a string")
+        if self._block is not None:
+            raise TypeError("idempotent(): this object was already used. Create a new one for each `with` statement")
+        fingerprint = None if self._fingerprint is _NOT_GIVEN else self._fingerprint
+        self._block = once(IdempotencyName(self._scope, self._key), fingerprint, propose.limits().alias)
+        return self._block.__enter__()
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        assert self._block is not None
+        return self._block.__exit__(kind, error, traceback)
+
+    def __call__(self, function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
+        if iscoroutinefunction(function):
+            raise TypeError(
+                f"{getattr(function, '__qualname__', function)} is a coroutine function. Move its writes into a "
+                "synchronous function, decorate that, and call it through sync_to_async()"
+            )
+
+        signature = inspect.signature(function)
+
+        def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+            key = self._key(*args, **kwargs) if callable(self._key) else self._key
+            scope = self._scope(*args, **kwargs) if callable(self._scope) else self._scope
+            if callable(self._fingerprint):
+                fingerprint = self._fingerprint(*args, **kwargs)
+            elif self._fingerprint is _NOT_GIVEN:
+                given = signature.bind(*args, **kwargs)
+                given.apply_defaults()
+                fingerprint = [f"{function.__module__}.{function.__qualname__}", given.arguments]
+            else:
+                fingerprint = self._fingerprint
+            with once(IdempotencyName(scope, key), fingerprint, propose.limits().alias) as request:
+                if not request.is_repeat:
+                    request.result = function(*args, **kwargs)
+            result: Result = request.result
+            return result
+
+        run.__qualname__ = function.__qualname__
+        retried = retry_on_conflict(run)
+
+        @functools.wraps(function)
+        def wrapper(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+            is_inside = is_inside_transaction(connections[propose.limits().alias])
+            return run(*args, **kwargs) if is_inside else retried(*args, **kwargs)
+
+        return wrapper
+
+
+@contextmanager
+def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Request]:
+    """Run the transaction of idempotent() on the database `alias`."""
+    from raftlog.commands import idempotency
+
+    if is_applying():
+        raise InsideTransaction(
+            "idempotent() cannot be used inside a command. Pass the key when you propose the command: "
+            "with_options(idempotency_key=…)"
+        )
+    request = Request(name, fingerprint, alias)
+    is_outermost = not is_inside_transaction(connections[alias])
+    has_begun = False  # a context manager cannot skip its block
+    try:
+        with transaction.atomic(using=alias):
+            request._find()
+            has_begun = True
+            yield request
+            request._close()
+    except TransactionConflict:
+        if not (has_begun and is_outermost and request._find()):
+            raise
+    request._decode_result()
+    if is_outermost and not request.is_repeat and request._keyed.digest[0] < 256 // idempotency.FORGET_EVERY:
+        _forget_expired(alias)
+
+
+def position(alias: str) -> tuple[int, int]:
+    """Return the applied index and log time that this transaction sees, or zeros if there is no log."""
+    from raftlog.apply.metadata.tables import AppliedIndex, has_tables
+
+    if not has_tables(connections[alias]):
+        return 0, 0
+    # Every entry changes this row. Querying it without a WHERE clause keeps it out of the read set.
+    current = AppliedIndex.objects.using(alias).order_by("-applied_index")  # see applied.CURRENT_ROW
+    return current.values_list("applied_index", "log_time").first() or (0, 0)
+
+
+def log_time(alias: str) -> int:
+    """Return the log time that this transaction sees, in microseconds, or the wall clock time if there is no log."""
+    return position(alias)[1] or clock.wall_microseconds()
+
+
+def _forget_expired(alias: str) -> None:
+    """Delete expired keys. This runs after the caller's transaction, which must not depend on these rows."""
+    from raftlog.apply.metadata.tables import IdempotencyKey
+    from raftlog.commands import idempotency
+
+    try:
+        upto = idempotency.expired(alias, log_time(alias))
+        if upto is not None:
+            rows = IdempotencyKey.objects.using(alias)
+            ids = list(rows.filter(log_time__lte=upto).values_list("pk", flat=True)[: idempotency.FORGOTTEN_AT_ONCE])
+            rows.filter(pk__in=ids).delete()
+    except (DatabaseError, ProposalError) as error:  # a conflict, for example; the caller's transaction has committed
+        logger.info("expired idempotency keys will be deleted by a later transaction: %s", error)

@@ -1,0 +1,83 @@
+"""`propose()` and `apropose()` propose commands from any process and return their results.
+
+A call returns once the command has been applied to this host's database, or raises an error from raftlog.exceptions.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.db import connections
+
+from raftlog.apply.applying import is_applying
+from raftlog.apply.failures import decode_failure, proposal_failure, refusal_of
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.client import effects
+from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
+from raftlog.client.waits import Wait, WaitEvent
+from raftlog.commands import codec
+from raftlog.commands.idempotency_key import IdempotencyName, next_key
+from raftlog.commands.registry import CommandFunction
+from raftlog.exceptions import InsideTransaction, OutcomeUnknown
+from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.utils import forks
+
+
+def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
+    """Propose a command and wait for its result. See Command.propose() and Command.with_options().
+
+    A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
+    """
+    entry = _entry(command, arguments, **options)
+    with effects.proposing(), Wait(WaitEvent.COMMIT):
+        return value_of(entry.propose_again(proposal_id) if proposal_id else entry.propose())
+
+
+async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
+    """Asynchronous version of propose(). Cancelling it leaves the outcome unknown."""
+    if inline_proposer() is not None:  # it uses the connection, which belongs to the thread of synchronous code
+        return await sync_to_async(propose)(command, arguments, proposal_id, **options)
+    entry = _entry(command, arguments, **options)
+    with effects.proposing(), forks.using_node, Wait(WaitEvent.COMMIT):
+        return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
+
+
+def _entry(
+    command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
+) -> EntryProposal:
+    """Validate and encode the call. If this raises, nothing was proposed."""
+    alias, default_timeout, max_bytes, *_ = limits()
+    refuse_inside_transaction(alias, command.name)
+    body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
+    seconds = default_timeout if timeout is None else timeout
+    if not 0 < seconds <= MAX_TIMEOUT:
+        raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
+    return EntryProposal(body, seconds, waits_for_progress=timeout is None)
+
+
+def refuse_inside_transaction(alias: str, name: str) -> None:
+    """Raise InsideTransaction if proposing would deadlock the caller."""
+    if is_applying():
+        raise InsideTransaction(
+            f"{name}: a command cannot propose another command, which could only be applied after it. "
+            "Call the other command directly: other(ctx, …)"
+        )
+    connection = connections[alias]
+    if connection.in_atomic_block if inline_proposer() is None else is_inside_transaction(connection):
+        raise InsideTransaction(
+            f"{name}: this thread has an open transaction on DATABASES[{alias!r}], which would block the proposal. "
+            "Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. In "
+            "tests, use the raft_inline fixture or RaftInlineTestCase"
+        )
+
+
+def value_of(outcome: Outcome) -> Any:
+    """Return the command's result, or raise its failure or the reason why there is no result."""
+    if outcome.status == APPLIED:
+        return codec.decode(outcome.result)
+    if outcome.status == FAILED:
+        raise decode_failure(outcome.result)
+    if outcome.status == UNKNOWN:
+        raise OutcomeUnknown(refusal_of(outcome)[1], format_proposal_id(outcome.key))
+    raise proposal_failure(outcome)

@@ -1,0 +1,133 @@
+"""The registry of functions that log entries can call, by name and version.
+
+`@command` in commands/decorator.py registers them and adds `propose()`.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from django.apps import apps
+from django.utils.module_loading import autodiscover_modules
+
+from raftlog.apply import failures
+from raftlog.commands import codec
+from raftlog.commands.arguments import Arguments
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.exceptions import PayloadTooLarge
+
+Function = Callable[..., Any]
+
+
+class CommandFunction:
+    """A function that runs on every node, with the name and version that identify it in the log."""
+
+    def __init__(
+        self,
+        function: Function,
+        *,
+        name: str = "",
+        version: int = 1,
+        raises: Iterable[type[Exception]] = (),
+        max_bytes: int | None = None,
+        auto_idempotency_key: bool = True,
+    ) -> None:
+        if not isinstance(version, int) or version < 1:
+            raise TypeError(f"@command {function.__qualname__}: version must be an integer from 1, not {version!r}")
+        self.function = function
+        self.version = version
+        # The size limit of the encoded body, or None for RAFTLOG["MAX_COMMAND_BYTES"].
+        self.max_bytes = max_bytes
+        # Whether IdempotencyMiddleware derives a key for it from the request's key (see numbered_keys()).
+        self.auto_idempotency_key = auto_idempotency_key
+        self.arguments = Arguments(function)
+        self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
+        self._name = name  # the only mutable field: if "", `name` fills it in, with the same value in any thread
+        functools.update_wrapper(self, function, updated=())  # type: ignore[arg-type]
+
+    @property
+    def name(self) -> str:
+        """The name in the log. Defaults to the app label (or the module, outside an app) and the function name."""
+        if not self._name:
+            app = apps.get_containing_app_config(self.__module__)
+            self._name = f"{app.label if app else self.__module__}.{self.function.__name__}"
+        return self._name
+
+    def __repr__(self) -> str:
+        return f"<Command {self.__module__}.{self.function.__qualname__} version {self.version}>"
+
+    def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
+        """Return the body of an entry. `max_bytes` applies unless the command has its own limit.
+
+        Raises InvalidArguments, PayloadTooLarge.
+        """
+        complete = self.arguments.check(self.name, arguments)
+        try:
+            keyed = key.asking("command", self.name, complete) if key is not None else None
+            body = codec.encode_command(self.name, self.version, complete, keyed)
+        except codec.CannotEncode as error:
+            path = error.path.removeprefix("[2]")
+            raise codec.CannotEncode(f"{self.name}: argument {path}".rstrip(), error.reason) from None
+        limit = self.max_bytes or max_bytes
+        if len(body) > limit:
+            raise PayloadTooLarge(
+                f"{self.name}: the arguments take {len(body)} bytes, the limit is {limit}; "
+                "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
+            )
+        return body
+
+
+class Registry:
+    """All commands of a process, by name and version. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()  # held to change either field, but not to read them
+        self._commands: dict[tuple[str, int], CommandFunction] = {}
+        # Commands declared before the app registry was ready, whose default names are not known yet.
+        self._unnamed: list[CommandFunction] = []
+
+    def add(self, command: CommandFunction) -> None:
+        """Raises TypeError if another function has the same name and version."""
+        with self._lock:
+            self._unnamed.append(command)
+        if apps.apps_ready:
+            self._name_all()
+
+    def remove(self, command: CommandFunction) -> None:
+        """For tests."""
+        self._name_all()
+        with self._lock:
+            self._commands.pop((command.name, command.version), None)
+
+    def get(self, name: str, version: int) -> CommandFunction | None:
+        if self._unnamed:
+            self._name_all()
+        return self._commands.get((name, version))
+
+    def known(self) -> list[tuple[str, int]]:
+        """Return the sorted (name, version) pairs of the commands that this process can apply."""
+        self._name_all()
+        return sorted(self._commands)
+
+    def _name_all(self) -> None:
+        with self._lock:
+            while self._unnamed:
+                command = self._unnamed[-1]
+                other = self._commands.setdefault((command.name, command.version), command)
+                self._unnamed.pop()  # last, so that get() always finds the command in one of the two fields
+                if other is not command:
+                    raise TypeError(
+                        f"the command {command.name!r} version {command.version} is declared twice: by {other!r} and "
+                        f"by {command!r}; rename one, or give it @command(name=…) or @command(version=…)"
+                    )
+
+
+registry = Registry()
+
+
+def autodiscover() -> None:
+    """Import the `commands` module of every installed app, as the admin does with `admin`."""
+    autodiscover_modules("commands")

@@ -1,0 +1,280 @@
+"""The exceptions that don't depend on Django, so that the Raft packages can raise them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import ClassVar
+
+
+class RaftlogError(Exception):
+    """Base class of all raftlog exceptions."""
+
+    # Puts the real name of `manage.py` into the message. Set by program.py.
+    reword: ClassVar[Callable[[str], str]] = str
+
+    def __str__(self) -> str:
+        return RaftlogError.reword(super().__str__())
+
+
+# propose()
+
+
+class ProposalError(RaftlogError):
+    """A proposal did not produce a result."""
+
+
+class NotProposed(ProposalError):
+    """The proposal never reached the log, so it had no effect and never will. It is safe to retry."""
+
+
+class NoLeader(NotProposed):
+    """No leader could be reached in time, because there is no quorum or an election is in progress."""
+
+
+class NotLeader(NotProposed):
+    """This node is not the leader. `leader_id` is the ID of the leader, or "" if it is unknown."""
+
+    def __init__(self, leader_id: str = "") -> None:
+        self.leader_id = leader_id
+        super().__init__(f"not the leader; it is {leader_id}" if leader_id else "not the leader, and none is known")
+
+
+class Overloaded(NotProposed):
+    """Too many proposals are pending. Retry after `retry_after` seconds."""
+
+    def __init__(self, message: str, retry_after: float = 0.1) -> None:
+        self.retry_after = retry_after
+        super().__init__(message)
+
+
+class LeaderBusy(Overloaded):
+    """The leader is temporarily rejecting proposals, because its disk is full or it is transferring leadership."""
+
+
+class WriteLockHeld(Overloaded):
+    """A transaction or a schema change held the cluster's write lock for the whole timeout of a command."""
+
+
+class ConfigurationChangeRefused(NotProposed):
+    """A membership change was rejected, because it is invalid or another change came first."""
+
+
+class PayloadTooLarge(NotProposed):
+    """The encoded command exceeds a size limit."""
+
+
+class CommandNotSupported(NotProposed):
+    """A voter runs older code that lacks this version of the command. Retry after upgrading the members listed."""
+
+
+class NodeCannotApply(NotProposed):
+    """The local node has stopped at an entry that its code cannot apply. It has not skipped anything.
+
+    Deploy code that supports the entry and restart the node."""
+
+
+class NodeUnavailable(NotProposed):
+    """The local node cannot be reached. Check that `manage.py raft run` is running on this host."""
+
+
+class NodeDiverged(NotProposed):
+    """This host's database differs from the majority's, so its node rejects proposals and confirms no reads.
+
+    Run `manage.py raft status` for repair instructions."""
+
+
+class OutcomeUnknown(ProposalError):
+    """The proposal timed out. It may have been committed, or may still commit later.
+
+    Pass its `proposal_id` attribute to `raftlog.outcome()` to find out. It is safe to retry with the same ID."""
+
+    def __init__(self, message: str, proposal_id: str) -> None:
+        self.proposal_id = proposal_id
+        advice = f" (proposal {proposal_id}). Call raftlog.outcome() to find out whether it committed"
+        super().__init__(message + advice if proposal_id else message)
+
+
+class SessionExpired(ProposalError):
+    """The proposal's client session is unknown or has expired. This attempt was not applied."""
+
+
+class CommandFailed(RaftlogError):
+    """The command raised an exception that it does not declare. Its changes were rolled back on every node.
+
+    `type_name` and `text` are the class name and message of the original exception."""
+
+    __str__ = Exception.__str__  # the text is stored with the command's result, so it must be the same on all hosts
+
+    def __init__(self, type_name: str, text: str) -> None:
+        self.type_name = type_name
+        self.text = text
+        super().__init__(f"{type_name}: {text}")
+
+
+class NotMigrated(RaftlogError):
+    """The command uses a table or column that the replicated database lacks. Its changes were rolled back.
+
+    Run `manage.py migrate` and propose it again."""
+
+    __str__ = Exception.__str__  # as for CommandFailed
+
+
+class IdempotencyKeyReused(RaftlogError):
+    """The idempotency key was already used for a different operation or different arguments. Nothing was changed.
+
+    Give each operation its own key, and reuse a key only to retry that operation."""
+
+
+class InsideTransaction(RaftlogError):
+    """The call is not allowed inside a command or an open transaction on the replicated database."""
+
+
+class InvalidArguments(RaftlogError, TypeError):
+    """The arguments do not match the command's signature or cannot be encoded. Nothing was proposed."""
+
+
+# Reading
+
+
+class ChangeFeedOff(RaftlogError):
+    """The change feed is disabled or missing on this host."""
+
+
+# Consensus
+
+
+class InvalidEntry(RaftlogError):
+    """An entry or a batch of entries violates an invariant of its type."""
+
+
+class MalformedEntry(InvalidEntry):
+    """A client's entry that no release of raftlog can apply, so that it fails on every host."""
+
+
+class ProtocolViolation(RaftlogError):
+    """A peer sent a message that no correct member of this cluster would send."""
+
+
+# Storage
+
+
+class StorageError(RaftlogError):
+    """Base class of storage errors."""
+
+
+class StorageFailed(StorageError):
+    """A write or fsync failed. The state of the disk is now unknown, so this process must stop."""
+
+
+class DiskFull(StorageError):
+    """There is no space for an append. The log is intact, and the append can be retried once space is available."""
+
+
+class LogDamaged(StorageError):
+    """The log or its metadata is corrupt on disk.
+
+    The attributes give the details: `path`, `offset` (in bytes, or None for the whole file), `what` is wrong, and a
+    description of the affected `entries`."""
+
+    path = ""
+    offset: int | None = None
+    what = ""
+    entries = ""
+
+
+class LogCompacted(StorageError):
+    """The requested entries were removed by compaction. A peer that needs them fetches a snapshot instead."""
+
+
+class LogTruncated(StorageError):
+    """The requested entries were removed by a concurrent truncation. The reader must consult the current log."""
+
+
+class DirectoryInUse(StorageError):
+    """Another process owns this log directory."""
+
+
+class IdentityMismatch(StorageError):
+    """The directory belongs to a different node or cluster than the one in the settings."""
+
+
+class LogLost(IdentityMismatch):
+    """The database has applied entries that are missing from this node's log, so the node must rejoin the cluster.
+
+    The log directory was emptied or replaced by an older copy, and the node has forgotten its votes and promises."""
+
+
+class DatabaseExchanged(IdentityMismatch):
+    """The database belongs to a different cluster than the log. The node can rebuild it."""
+
+
+# Snapshots
+
+
+class SnapshotError(RaftlogError):
+    """A database snapshot could not be created, read or installed."""
+
+
+# Transport
+
+
+class TransportError(RaftlogError):
+    """Base class of transport errors."""
+
+
+class HandshakeRefused(TransportError):
+    """The peer refused the connection. `code` and `reason` are the WebSocket close code and reason."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        self.code = code
+        self.reason = reason
+        super().__init__(f"{reason} (close code {code})")
+
+
+class AddressInUse(TransportError):
+    """Another program is listening on this node's address."""
+
+
+class FrameRefused(TransportError):
+    """A frame was too large, failed authentication or could not be decoded.
+
+    `code` is the WebSocket close code to report to the sender."""
+
+    def __init__(self, message: str, code: int = 4400) -> None:
+        self.code = code
+        super().__init__(message)
+
+
+# Apply
+
+
+class ApplyStopped(RaftlogError):
+    """This node cannot apply an entry, because the command is unknown or the node is faulty. It never skips one."""
+
+
+class UnknownEntry(ApplyStopped):
+    """This node's code does not support the command, version, argument or entry type. Newer code may."""
+
+
+class DatabaseNotAdopted(ApplyStopped):
+    """The replicated database contains data that is not in any log. The node neither uses nor replaces it.
+
+    `found` describes the tables and rows."""
+
+    def __init__(self, found: str) -> None:
+        self.found = found
+        super().__init__(f"{found}. To create a cluster from this data, run: manage.py raft init --adopt")
+
+
+class NeedsSnapshot(ApplyStopped):
+    """Entry `index` cannot be applied here the way it was on other nodes, so the node fetches a peer's snapshot."""
+
+    def __init__(self, index: int, reason: str) -> None:
+        self.index = index
+        super().__init__(reason)
+
+
+class DatabaseReplaced(ApplyStopped):
+    """The database was deleted, renamed, replaced or reverted while a process had it open.
+
+    The node continues with the database it finds and reapplies the missing entries."""

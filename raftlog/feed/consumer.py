@@ -1,0 +1,263 @@
+"""A Channels consumer that notifies browsers of changed rows, as JSON over WebSocket.
+
+    path("changes/", raftlog.channels.ChangesConsumer.as_asgi())      # inside AllowedHostsOriginValidator and
+                                                                      # AuthMiddlewareStack
+
+The browser subscribes once with {"subscribe": ["shop.article"], "since": 1234}, where the optional `since` is the last
+index it has seen. It then receives these messages:
+
+    {"type": "subscribed", "index": …, "models": […]}
+    {"type": "change", "index": …, "rows": [{"model", "operation", "pk", "columns"}]}
+    {"type": "reset", "index": …}         changes were missed, so the browser should reload the page
+
+Messages contain no column values; the browser fetches those from the project's own views.
+
+All browsers on an event loop share one feed reader. Each has a queue of up to `queue_limit` messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar, Final, cast
+from weakref import WeakKeyDictionary
+
+import msgspec
+from asgiref.sync import sync_to_async
+from channels.db import database_sync_to_async
+from channels.generic.websocket import AsyncWebsocketConsumer
+from django.apps import apps
+from django.contrib.auth import get_permission_codename
+from django.core.serializers.json import DjangoJSONEncoder
+from django.db.models import Model
+
+from raftlog.exceptions import ChangeFeedOff
+from raftlog.feed.changes import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes, names_in_feed
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.feed")
+
+# WebSocket close codes.
+BAD_MESSAGE: Final = 4400
+ANONYMOUS: Final = 4401
+FORBIDDEN: Final = 4403
+TOO_SLOW: Final = 4429
+NO_FEED: Final = 4503
+
+MAX_MESSAGE: Final = 16 << 10  # characters that a browser may send
+MAX_MODELS: Final = 100  # per subscription
+
+Value = Change | FeedReset | FeedProgress
+
+
+class Broadcast:
+    """Reads the feed for all subscribers of one event loop, while there are any. Use it only from that loop."""
+
+    def __init__(self) -> None:
+        # The queues that have missed nothing since they joined.
+        self._queues: set[asyncio.Queue[Value | None]] = set()
+        # The task that reads the feed, or None if there are no subscribers.
+        self._task: asyncio.Task[None] | None = None
+        # Set once the task has found its starting index or has failed. join() creates a new event for each task.
+        self._has_begun = asyncio.Event()
+
+    async def join(self, queue: asyncio.Queue[Value | None]) -> None:
+        """Put all later changes into the queue, followed by None if the feed ends. A full queue is dropped."""
+        self._queues.add(queue)
+        if self._task is None or self._task.done():
+            self._has_begun = asyncio.Event()
+            self._task = asyncio.create_task(self._run(self._has_begun))
+        await self._has_begun.wait()
+
+    def leave(self, queue: asyncio.Queue[Value | None]) -> None:
+        self._queues.discard(queue)
+        if not self._queues and self._task is not None:
+            self._task.cancel()
+            self._task = None
+
+    def has(self, queue: asyncio.Queue[Value | None]) -> bool:
+        """Return whether the queue has missed nothing since it joined."""
+        return queue in self._queues
+
+    async def _run(self, has_begun: asyncio.Event) -> None:
+        try:
+            feed = changes()
+            while feed.index is None:
+                await sync_to_async(feed.begin)()
+                if feed.index is None:
+                    await asyncio.sleep(RETRY)
+            has_begun.set()
+            async for value in feed:
+                self._put(value)
+        except ChangeFeedOff as error:
+            logger.error(
+                "cannot send changes to browsers: %s", error, extra=log_fields("feed_ended", reason=str(error))
+            )
+        except Exception:  # browsers must not wait forever
+            logger.exception(
+                "stopped sending changes to browsers. Fix the error below and restart this process",
+                extra=log_fields("feed_ended"),
+            )
+        has_begun.set()
+        self._put(None)
+
+    def _put(self, value: Value | None) -> None:
+        for queue in list(self._queues):
+            if queue.full():
+                self._queues.discard(queue)
+            else:
+                queue.put_nowait(value)
+
+
+# Each loop's thread adds only its own item, so the dictionary needs no lock.
+_broadcasts: WeakKeyDictionary[asyncio.AbstractEventLoop, Broadcast] = WeakKeyDictionary()
+
+
+class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
+    """Sends row changes to one browser. Override `can_subscribe()` to control which models a user may follow.
+
+    Attributes:
+        queue_limit: The number of messages to buffer for a slow browser. Beyond that, the connection is closed with
+            code 4429 and the browser should reconnect with `since`.
+        channel_layer_alias: The consumer uses no channel layer. If your subclass does, set this to `"default"`.
+    """
+
+    queue_limit: ClassVar[int] = 1_000
+    # Changes come from the feed. With a layer, Channels would also wait on that, and end the consumer if it fails.
+    channel_layer_alias = ""
+
+    def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
+        """Return whether the connection with this ASGI `scope` may follow changes to `model`.
+
+        Called once per model when a browser subscribes. The default requires an active staff user with the model's
+        view permission. An override may query the database.
+        """
+        user, options = scope["user"], model._meta
+        codename = get_permission_codename("view", options)
+        return bool(user.is_active and user.is_staff and user.has_perm(f"{options.app_label}.{codename}"))
+
+    async def connect(self) -> None:
+        # The task that sends changes, or None until the browser subscribes.
+        self._sending: asyncio.Task[None] | None = None
+        user = self.scope.get("user")
+        self._is_signed_in = user is not None and user.is_authenticated
+        await self.accept()  # even to refuse, because otherwise the browser would not see the close code
+        if not self._is_signed_in:
+            await self.close(ANONYMOUS, "sign in first")
+
+    async def disconnect(self, code: int) -> None:
+        if self._sending is not None:
+            self._sending.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._sending
+
+    async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:
+        if not self._is_signed_in:
+            return  # sent before the connection was closed
+        if self._sending is not None:
+            await self.close(BAD_MESSAGE, "already subscribed; open another connection")
+            return
+        try:
+            models, since = _parse(text_data)
+        except ValueError as error:
+            await self.close(BAD_MESSAGE, str(error)[:120])
+            return
+        for model in models.values():
+            if not await database_sync_to_async(self.can_subscribe)(self.scope, model):
+                await self.close(FORBIDDEN, f"permission denied for {model._meta.label_lower}"[:120])
+                return
+        self._sending = asyncio.create_task(self._send_changes(models, since))
+
+    async def _send_changes(self, models: Mapping[str, type[Model]], since: int | None) -> None:
+        broadcast = _broadcasts.setdefault(asyncio.get_running_loop(), Broadcast())
+        queue: asyncio.Queue[Value | None] = asyncio.Queue(self.queue_limit)
+        try:
+            await broadcast.join(queue)
+            # The feed supplies the changes from before join(). One that is also in the queue is sent only once.
+            before = changes(since, tables=models, timeout=0)
+            if since is not None:
+                await self._confirm_subscription(since, models)
+            index = await self._catch_up(before, models)
+            if since is None:
+                await self._confirm_subscription(index, models)
+            while (broadcast.has(queue) or not queue.empty()) and (value := await queue.get()) is not None:
+                if isinstance(value, FeedReset) and value.index < index:
+                    index = value.index - 1  # the log was rewound, so the following changes are new
+                if value.index <= index:
+                    continue
+                message = _message(value, models)
+                if isinstance(value, FeedReset) or message["rows"]:
+                    await self._send_json(message)
+        except ChangeFeedOff as error:
+            await self.close(NO_FEED, str(error)[:120])
+        else:
+            if broadcast.has(queue):
+                await self.close(NO_FEED, "the change feed has ended; reconnect later")
+            else:
+                await self.close(TOO_SLOW, "too slow; reconnect with `since`")
+        finally:
+            broadcast.leave(queue)
+
+    async def _catch_up(self, before: ChangeFeed, models: Mapping[str, type[Model]]) -> int:
+        """Send the earlier changes, and return the index reached. Waits if the database is unavailable."""
+        while True:
+            async for value in before:
+                await self._send_json(_message(value, models))
+            if not before.has_read_error and before.index is not None:
+                return before.index
+            await asyncio.sleep(RETRY)
+
+    async def _confirm_subscription(self, index: int, models: Mapping[str, type[Model]]) -> None:
+        """Announce that changes after `index` follow. The browser uses it as `since` if it must reconnect first."""
+        labels = sorted({model._meta.label_lower for model in models.values()})
+        await self._send_json({"type": "subscribed", "index": index, "models": labels})
+
+    async def _send_json(self, message: dict[str, Any]) -> None:
+        await self.send(text_data=json.dumps(message, cls=_Encoder))
+
+
+class _Subscription(msgspec.Struct):
+    """The message that a browser sends."""
+
+    subscribe: Annotated[list[str], msgspec.Meta(min_length=1, max_length=MAX_MODELS)]
+    since: Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)] | None = None
+
+
+_decoder = msgspec.json.Decoder(_Subscription)
+
+
+class _Encoder(DjangoJSONEncoder):
+    def default(self, o: Any) -> Any:
+        return o.hex() if isinstance(o, bytes) else super().default(o)
+
+
+def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:
+    """Return the requested models by table name, and `since`. Raises ValueError."""
+    if text is None or len(text) > MAX_MESSAGE:
+        raise ValueError(f"expected a text message of at most {MAX_MESSAGE} characters")
+    try:
+        wanted = _decoder.decode(text)
+    except (msgspec.MsgspecError, RecursionError) as error:
+        raise ValueError(f'send {{"subscribe": ["app.model"]}}: {error}') from None
+    return {name: model for model in map(_model, wanted.subscribe) for name in names_in_feed(model)}, wanted.since
+
+
+def _model(label: str) -> type[Model]:
+    try:
+        return cast("type[Model]", apps.get_model(label))
+    except (LookupError, ValueError):
+        raise ValueError(f"there is no model {label[:60]!r}: use the form app_label.model") from None
+
+
+def _message(value: Value, models: Mapping[str, type[Model]]) -> dict[str, Any]:
+    if not isinstance(value, Change):
+        return {"type": "reset", "index": value.index}
+    rows = [
+        {"model": models[row.table]._meta.label_lower, "operation": row.operation, "pk": row.pk, "columns": row.columns}
+        for row in value.rows
+        if row.table in models
+    ]
+    return {"type": "change", "index": value.index, "rows": rows}

@@ -1,0 +1,90 @@
+"""`follow_changes()` starts a thread that reads the change feed and sends a Django signal for each change."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import threading
+
+from django.db import connections
+
+from raftlog import signals
+from raftlog.exceptions import ChangeFeedOff
+from raftlog.feed.changes import Change, ChangeFeed, FeedReset, changes
+from raftlog.utils import forks
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.feed")
+
+# The thread that sends the signals, or None if it has not been started.
+_thread: threading.Thread | None = None
+_lock = threading.Lock()  # held to change `_thread`
+
+
+def _forked() -> None:
+    global _thread, _lock
+    _thread, _lock = None, threading.Lock()
+
+
+forks.in_child(_forked)
+
+
+def follow_changes(since: int | None = None) -> None:
+    """Start a thread that sends `raftlog.signals.rows_changed` in this process, unless it is already running.
+
+    The node's process does this automatically if the signal has receivers. In other processes, call it when they start
+    serving, for example in `asgi.py` or gunicorn's `post_fork` hook. `AppConfig.ready()` is too early because it runs
+    in every management command, and so is any point before a fork, which threads do not survive.
+
+    Args:
+        since: The log index to start after, or None to start now.
+
+    Raises:
+        ChangeFeedOff: The change feed is disabled on this host.
+    """
+    global _thread
+    forks.notice()
+    if _thread is None or not _thread.is_alive():
+        feed = changes(since)  # this reads the database, so it stays outside the lock
+        with _lock:
+            if _thread is None or not _thread.is_alive():
+                _thread = threading.Thread(target=_send_all, args=(feed,), name="raftlog-follower", daemon=True)
+                _thread.start()
+
+
+def _send_all(feed: ChangeFeed) -> None:
+    try:
+        for value in feed:
+            if isinstance(value, FeedReset):
+                signals.send_logged(signals.changes_reset, logger, sender=None, index=value.index)
+            elif isinstance(value, Change):
+                send_signals(value)
+    except ChangeFeedOff as error:
+        logger.error(
+            "stopped sending change signals in this process: %s",
+            error,
+            extra=log_fields("feed_ended", reason=str(error)),
+        )
+    finally:
+        connections[feed.settings.database].close()
+
+
+def send_signals(change: Change) -> None:
+    """Send `rows_changed` once for each run of consecutive rows with the same kind of change."""
+    for (table, operation, columns), group in itertools.groupby(
+        change.rows, lambda row: (row.table, row.operation, row.columns)
+    ):
+        rows = list(group)
+        signals.send_logged(
+            signals.rows_changed,
+            logger,
+            sender=rows[0].model,
+            table=table,
+            model=rows[0].model,
+            operation=operation,
+            keys=[row.pk for row in rows if row.key],
+            columns=columns,
+            index=change.index,
+            command=change.command,
+            from_here=change.from_here,
+        )

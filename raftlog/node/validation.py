@@ -1,0 +1,32 @@
+"""Tells whether a client's entry is well-formed, from its bytes alone (rule: malformed entries).
+
+The leader appends only entries that pass check_entry(). Apply uses the same functions on an entry that is in the log
+anyway. They raise MalformedEntry if every release must reject it, and InvalidEntry if a newer one may apply it.
+"""
+
+from __future__ import annotations
+
+from raftlog.apply.transactions.well_formed import check_write_set
+from raftlog.apply.transactions.write_set import decode_write_set
+from raftlog.commands import codec
+from raftlog.commands.registry import Registry
+from raftlog.exceptions import InvalidEntry
+from raftlog.raft.consensus.entries import COMMAND, FILE, HEADER_BYTES, WRITE_SET_KINDS, client_header
+from raftlog.uploads.change import decode_change
+
+
+def check_entry(payload: bytes, *, vendor: str, commands: Registry) -> None:
+    """Raise InvalidEntry unless this node could give the payload a result. Thread-safe."""
+    header, body = client_header(payload), memoryview(payload)[HEADER_BYTES:]
+    if header.kind in WRITE_SET_KINDS:
+        check_write_set(decode_write_set(body), vendor)
+    elif header.kind == FILE:
+        decode_change(body)
+    elif header.kind == COMMAND:
+        decoded = codec.decode_command_entry(body)
+        command = commands.get(decoded.name, decoded.version)  # KnownCommands refuses one that a voter lacks
+        if command is not None and not command.arguments.accepts(decoded.arguments.keys()):
+            raise InvalidEntry(
+                f"{command!r} does not take the arguments {sorted(decoded.arguments)}. Increase @command(version=…) "
+                "with each change"
+            )

@@ -1,0 +1,129 @@
+"""Sends requests to this host's node or to any member, on behalf of subcommands, the admin and other nodes."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Iterable
+from concurrent.futures import wait
+from contextlib import closing
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from raftlog.conf import Settings, parse_address
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.threads import in_background
+from raftlog.raft.transport.certificates import Certificates, make_certificates, member_context
+from raftlog.raft.transport.client import NodeClient
+from raftlog.raft.transport.client_messages import RequestFailed
+
+PEER_TIMEOUT: Final = 1.0  # seconds for a peer's answer
+CONNECT_TIMEOUT: Final = 0.5
+
+T = TypeVar("T")
+
+
+def made_certificates(settings: Settings) -> Certificates | None:
+    """Return the certificates from `raft certificates`, or None if there are none or the settings name others."""
+    files = Certificates(settings.certificates_directory)
+    named = settings.tls_certificate or settings.tls_key or settings.tls_ca
+    return files if files.exist() and not named else None
+
+
+def make_own_certificates(settings: Settings) -> list[str]:
+    """Write or replace this host's certificate, and return the names that it is for. Raises OSError."""
+    names = list(dict.fromkeys([parse_address(settings.address)[1], socket.gethostname(), "localhost", "127.0.0.1"]))
+    make_certificates(Certificates(settings.certificates_directory), settings.cluster, settings.secret_keys, names)
+    return names
+
+
+def client_tls(settings: Settings) -> ssl.SSLContext:
+    """Return the context for outgoing wss connections, which verifies the peer's certificate. Raises OSError."""
+    if made_certificates(settings):
+        return member_context(settings.secret_keys)
+    context = ssl.create_default_context(cafile=settings.tls_ca)
+    if settings.tls_certificate is not None:
+        context.load_cert_chain(settings.tls_certificate, settings.tls_key)
+    return context
+
+
+def is_listening(settings: Settings) -> bool:
+    """Return whether `raft run` is listening on this host's Unix socket."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
+        try:
+            probe.connect(str(settings.socket_path))
+        except OSError:
+            return False
+    return True
+
+
+def connect(settings: Settings, target: str | None = None, **options: Any) -> NodeClient:
+    """Return a client, not yet connected, for this host's node or the member at `target` (ws://host:port)."""
+    address = target or f"unix:{settings.socket_path}"
+    keys, cluster = settings.secret_keys, settings.cluster
+    return NodeClient(address, keys, cluster, client_tls=partial(client_tls, settings), **options)
+
+
+def ask(
+    settings: Settings, name: str, arguments: dict[str, Any] | None = None, *, target: str | None = None, timeout: float
+) -> Any:
+    """Send the request `name` to this host's node or the member at `target` (ws://host:port) and return the response.
+
+    Each call opens a new connection. `timeout` is in seconds. Raises NodeUnavailable, RequestFailed, OSError.
+    """
+    with closing(connect(settings, target, connect_timeout=timeout)) as client:
+        return client.request(name, arguments, timeout=timeout)
+
+
+def fetch_status(settings: Settings, target: str | None = None, timeout: float = 2.0) -> NodeStatus:
+    """Return the status of this host's node or the member at `target`. Raises the same errors as ask()."""
+    try:
+        return msgspec.convert(ask(settings, "status", target=target, timeout=timeout), NodeStatus)
+    except msgspec.ValidationError as error:
+        raise RequestFailed("status", type(error).__name__, str(error)) from error
+
+
+def in_parallel(call: Callable[[str], T], node_ids: Iterable[str], timeout: float | None = None) -> dict[str, T]:
+    """Return `call(node_id)` for each node, omitting those that raise RaftlogError or OSError, or exceed `timeout`."""
+    futures = {node_id: in_background(f"asks-{node_id}", partial(call, node_id)) for node_id in node_ids}
+    done, _ = wait(futures.values(), timeout)
+    return {
+        node_id: future.result()
+        for node_id, future in futures.items()
+        if future in done and not isinstance(future.exception(), RaftlogError | OSError)
+    }
+
+
+class Connections:
+    """A node's connections to its peers, for requests that are not part of Raft. Thread-safe.
+
+    A connection is opened by the first request to a peer, and reopened if it is lost. `address_of(peer)` raises
+    TransportError if no address is known.
+    """
+
+    def __init__(self, settings: Settings, address_of: Callable[[str], str]) -> None:
+        self._settings = settings
+        self._address_of = address_of
+        # Protects _clients. No request is sent while it is held.
+        self._lock = threading.Lock()
+        # Keyed by address.
+        self._clients: dict[str, NodeClient] = {}
+
+    def ask(self, peer: str, name: str, arguments: dict[str, Any], timeout: float = PEER_TIMEOUT) -> Any:
+        """Send a request to a peer. Raises NodeUnavailable, RequestFailed, TransportError."""
+        address = self._address_of(peer)
+        with self._lock:
+            if address not in self._clients:
+                self._clients[address] = connect(self._settings, address, connect_timeout=CONNECT_TIMEOUT)
+            client = self._clients[address]
+        return client.request(name, arguments, timeout=timeout)
+
+    def close(self) -> None:
+        with self._lock:
+            clients, self._clients = self._clients, {}
+        for client in clients.values():
+            client.close()

@@ -1,0 +1,41 @@
+"""Recognizes the leftovers of an interrupted `raft restore`, so that the same command can be run again.
+
+A restore installs the database, moves the old directory aside, and creates a new one (rule: repeatable subcommands).
+"""
+
+from __future__ import annotations
+
+from django.db import DatabaseError
+
+from raftlog.conf import Settings
+from raftlog.exceptions import StorageError
+from raftlog.operations.backup.elsewhere import changed_by_others
+from raftlog.raft.log.data_directory import load_metadata
+from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.snapshots.file import SnapshotHeader
+from raftlog.snapshots.unreplicated import inspect_database
+
+
+def is_installed(settings: Settings, header: SnapshotHeader) -> bool:
+    """Return whether the database is an unmodified copy of this snapshot, so that replacing it loses nothing."""
+    alias = settings.database
+    try:
+        found = inspect_database(alias)
+        if found.position() != (header.cluster_id, header.index, header.term):
+            return False
+        return not changed_by_others(alias, found.tables)
+    except DatabaseError:
+        return False
+
+
+def has_restored_log(settings: Settings, header: SnapshotHeader) -> bool:
+    """Return whether a restore created DATA_DIR, in which case its cluster ID and incarnation are not in the snapshot.
+
+    If is_installed() is also true, no node has run with it, because the database would have advanced.
+    """
+    try:
+        metadata = load_metadata(RealFileSystem(), str(settings.data_dir))
+    except (StorageError, OSError):
+        return False
+    incarnations = {server.incarnation for server in header.base.configuration.servers.values()}
+    return metadata.cluster_id not in ("", header.cluster_id) and metadata.incarnation not in incarnations

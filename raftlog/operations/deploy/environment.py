@@ -1,0 +1,60 @@
+"""The environment variables of the services, which must give them the same settings as this process has."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from django.conf import settings as django_settings
+from django.core.exceptions import ImproperlyConfigured
+
+from raftlog.utils import program
+
+ALWAYS: Final = re.compile(r"RAFTLOG_\w+|DJANGO_\w+|PYTHONPATH|PG(HOST|PORT|USER|PASSWORD|PASSFILE|SERVICE|SSL\w+)")
+# If one of these differed, a service could use another database, or run unprotected.
+COMPARED: Final = (
+    *("DATABASES", "RAFTLOG", "SECRET_KEY", "SECRET_KEY_FALLBACKS", "ALLOWED_HOSTS", "DEBUG"),
+    *("INSTALLED_APPS", "STORAGES", "MEDIA_ROOT", "STATIC_ROOT"),
+)
+
+
+def service_environment(names: Iterable[str]) -> dict[str, str]:
+    """Return raftlog's and Django's variables, and those in `names`.
+
+    A service starts with an almost empty environment, so this loads the settings in such a process and compares them.
+    Raises ImproperlyConfigured if they differ.
+    """
+    if unset := [name for name in names if name not in os.environ]:
+        raise ImproperlyConfigured(f"--env {unset[0]}: that variable is not set here.")
+    environment = {name: value for name, value in os.environ.items() if ALWAYS.fullmatch(name) or name in names}
+    environment["DJANGO_SETTINGS_MODULE"] = django_settings.SETTINGS_MODULE
+    from_systemd = {name: os.environ[name] for name in ("PATH", "HOME", "LANG") if name in os.environ}
+    here, in_service = _settings_in({**os.environ, **environment}), _settings_in(from_systemd | environment)
+    if different := [name for name in COMPARED if here.get(name) != in_service.get(name)]:
+        raise ImproperlyConfigured(
+            f"The services would get other values for {', '.join(different)} than this shell. Pass --env NAME for each "
+            "environment variable that the settings read. A random SECRET_KEY must be replaced by a fixed one."
+        )
+    return environment
+
+
+def _settings_in(environment: Mapping[str, str]) -> dict[str, str]:
+    """Return the settings that differ from Django's defaults, as text without memory addresses."""
+    done = subprocess.run(
+        [*program.argv(), "diffsettings"],
+        env={**environment, "PYTHONHASHSEED": "0"},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if done.returncode:
+        error = "".join(done.stderr.strip().splitlines()[-1:])
+        raise ImproperlyConfigured(
+            f"The services could not load the settings: {error}\nPass --env NAME for each environment variable that "
+            "the settings read."
+        )
+    return dict(re.findall(r"^(\w+) = (.*)$", re.sub(r" at 0x[0-9a-f]+", "", done.stdout), re.MULTILINE))

@@ -1,0 +1,374 @@
+"""A thread that checks this node's database against its own log and against its peers (rule: fingerprints).
+
+Once a second, the *compare* thread asks each peer for its running hash and compares it with the local one at the same
+index. If they differ, it collects the hashes of all voters, and a node that disagrees with the majority has diverged.
+This thread also decides the outcome of entries that the apply thread is holding (apply/held.py).
+
+A diverged node stops serving: it refuses linearizable reads and proposals, and does not lead. It reports the first
+entry and the rows that differ, and applies no further entries, even after a restart.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections import Counter
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from django.db import connections
+
+from raftlog.apply.held import Held
+from raftlog.apply.metadata.running_hash import History
+from raftlog.apply.port import port_of
+from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.operations.divergence.differences import ANSWERS, Diagnoser, Divergence, TableReader
+from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
+from raftlog.raft.server.component import Component, Request, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.divergence")
+
+INTERVAL: Final = 1.0  # seconds between comparisons
+QUIET_INTERVAL: Final = 10.0  # the same, while nothing is applied and all peers are in sync
+HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
+DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
+
+REPAIR_ADVICE: Final = (
+    "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
+    " from the log"
+)
+
+# (peer, name of the request, arguments) -> answer. Raises RaftlogError, OSError.
+AskPeer = Callable[[str, str, dict[str, Any]], Any]
+
+
+class Comparison(Component):
+    """The node component that runs the compare thread. Other threads read the public fields without a lock."""
+
+    def __init__(
+        self,
+        service: RaftServer,
+        machine: DatabaseStateMachine,
+        ask_peer: AskPeer,
+        on_divergence: Callable[[Divergence], None],
+        on_death: Callable[[str, BaseException], None],
+    ) -> None:
+        super().__init__(service.state.raft.node_id, on_death)
+        # How this node's database differs, if a divergence has been found since startup. Set once, by _declare().
+        self.divergence: Divergence | None = None
+        # Peers that differ from this node and the majority, each with the reason. Written by the compare thread.
+        self.differing: dict[str, str] = {}
+        # Peer -> the last index at which it had the same running hash. Written by the compare thread.
+        self.in_sync: dict[str, int] = {}
+        # If nodes differ and no majority is known to agree, a description of that. Written by the compare thread.
+        self.undecided = ""
+        # Saves acknowledged writes that the majority has rejected. The node sets it before the threads start.
+        self.save_lost_writes: SaveLostWrites = lambda indexes, rows, reason: None
+        # (history, index, peer): this database differs from the majority's from that entry on. Set by _diverged().
+        self._overruled: tuple[History, int, str] | None = None
+        self._saved: History | None = None  # of the database whose lost writes have been saved
+        self._failed_index = 0  # the last entry that _note_failure() has reported
+        self._service = service
+        self._machine = machine
+        self._watch = machine.watch
+        self._ask_peer = ask_peer
+        self._on_divergence = on_divergence
+        # Guards `divergence`. Only the first finding counts, whether from this thread or from a scan.
+        self._declaring = threading.Lock()
+        self.add_thread("compare", self._compare_main)
+        self._watch.is_compared = True
+        self._watch.has_peers = lambda: not self.is_alone()
+        if self._watch.diverged:  # from before a restart
+            service.state.stop_serving(self._watch.diverged)
+
+    def status(self) -> dict[str, Any]:
+        """Return this component's items for `raft status`."""
+        history = self._watch.history
+        index = history.last_index
+        warnings = [f"{peer}: {text}" for peer, text in sorted(self.differing.items())]
+        if self.undecided:
+            warnings.append(self.undecided)
+        problems = []
+        if self.divergence is not None and not self._watch.diverged:
+            problems.append(f"the database has diverged {self.divergence}")
+        return {
+            "fingerprint": {
+                "index": index,
+                "value": (history.value_at(index) or b"").hex(),
+                "in_sync": dict(self.in_sync),
+            },
+            "divergence": msgspec.to_builtins(self.divergence) if self.divergence is not None else None,
+            "differing_peers": dict(self.differing),
+            "warnings": warnings,
+            "problems": problems,
+        }
+
+    def requests(self) -> dict[str, Request]:
+        return super().requests() | {name: partial(self._answer_from_tables, name) for name in ANSWERS}
+
+    @request("fingerprint")
+    def _answer(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        watch, index = self._watch, arguments["index"]
+        held, applied = watch.held, watch.history.last_index
+        return {
+            "applied": applied,
+            "value": watch.history.value_at(applied),
+            "at": watch.value_at(index),
+            "differences": watch.history.differences_at(index),
+            "failed": watch.history.has_failed_at(index) or (held is not None and held.index == index),
+            "diverged": watch.diverged,
+        }
+
+    @request(RESULTS)
+    def _answer_results(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        return answer_results(self._watch.history, arguments["index"])
+
+    def _answer_from_tables(self, name: str, arguments: dict[str, Any]) -> Any:
+        with closing(self.open_reader()) as reader:
+            return ANSWERS[name](reader, arguments)
+
+    def open_reader(self) -> TableReader:
+        """Open a table reader, which has its own connection."""
+        reader: TableReader = port_of(connections[self._machine.alias]).table_reader()
+        return reader
+
+    # The compare thread
+
+    def _compare_main(self, set_status: Callable[[str], None]) -> None:
+        """Run the thread's main loop."""
+        quiet_until = 0.0
+        while not self.stopping.is_set():
+            set_status("comparing with the peers")
+            if not self._watch.diverged and not (self._is_quiet() and clock.monotonic() < quiet_until):
+                self.compare()
+                quiet_until = clock.monotonic() + QUIET_INTERVAL
+            is_awaited = self._watch.held is not None or self._watch.unconfirmed
+            set_status("waiting to compare again")
+            self._watch.wait(HELD_INTERVAL if is_awaited else INTERVAL)
+
+    def _is_quiet(self) -> bool:
+        """Whether all peers are in sync, so that another round could only find an edit or a replaced database."""
+        watch = self._watch
+        is_open = watch.held is not None or watch.unconfirmed or self.differing or self.undecided
+        return not is_open and all(self.in_sync.get(peer) == watch.history.last_index for peer in self._peers())
+
+    def compare(self) -> None:
+        """Run one round: decide the held or unconfirmed entry if there is one, and otherwise check each peer."""
+        history = self._watch.history
+        if (held := self._watch.held) is not None:
+            self._judge_held(history, held)
+            return
+        if index := self._watch.unconfirmed:
+            self._judge(history, index, self._ask_all(index))
+            return
+        suspicious: int | None = None
+        for peer in self._peers():
+            index = history.last_index
+            answer = self._ask(peer, index)
+            if answer is None:
+                continue
+            mine, theirs = history.value_at(index), answer["at"]
+            if theirs is None:
+                index, theirs = answer["applied"], answer["value"]
+                mine = history.value_at(index)
+            if mine is None or theirs is None:
+                continue  # one of the two no longer has the hash at this index
+            if mine == theirs:
+                self.in_sync[peer] = index
+                self._note(peer, answer["diverged"])
+            else:
+                suspicious = index if suspicious is None else suspicious
+        self.undecided = ""
+        if suspicious is not None:
+            self._judge(history, suspicious, self._ask_all(suspicious))
+
+    def _judge_held(self, history: History, held: Held) -> None:
+        watch, voters = self._watch, self._service.state.raft.configuration.all_voters
+        answers = self._ask_all(held.index)
+        self._judge(history, held.index, answers, held)
+        if not watch.must_hold(held.index):
+            self._note_failure(held, sorted(set(self._peers()) - answers.keys()))
+            return
+        # A host that arrives late, after restarts or many more entries, finds no peer that remembers the result.
+        passed = [
+            answer
+            for peer, answer in answers.items()
+            if peer in voters and answer["applied"] >= held.index and not answer["diverged"]
+        ]
+        if len(passed) > len(voters) // 2 and any(answer["at"] is None for answer in passed):
+            reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
+            watch.want_snapshot(history, held.index, f"{reason}: this host will fetch a snapshot from a peer")
+
+    def _note_failure(self, held: Held, silent: list[str]) -> None:
+        """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged it."""
+        if self._failed_index == held.index or not held.cause.is_refusal:
+            return
+        self._failed_index = held.index
+        text = f"entry {held.index} has failed on a majority of the hosts: {held.cause.summary}"
+        fields = log_fields("entry_failed", node=self._node_id, index=held.index, reason=held.cause.summary)
+        logger.warning("%s: %s. Its caller gets this error", self._node_id, text, extra=fields)
+        if silent:
+            with suppress(OSError):  # save_lost_writes() has logged it, and the entry is still in the log
+                self.save_lost_writes([held.index], {}, f"{text}; {', '.join(silent)} may have acknowledged it")
+
+    def _ask_all(self, index: int) -> dict[str, dict[str, Any]]:
+        return {peer: answer for peer in self._peers() if (answer := self._ask(peer, index)) is not None}
+
+    def _judge(
+        self, history: History, index: int, answers: dict[str, dict[str, Any]], held: Held | None = None
+    ) -> None:
+        """Find the value of the running hash at `index` that a majority of the voters has, and act on it."""
+        watch, voters = self._watch, self._service.state.raft.configuration.all_voters
+        mine = held.value if held is not None else history.value_at(index)
+        is_all_known = all(answer["at"] is not None or answer["applied"] >= index for answer in answers.values())
+        values: dict[str, bytes] = {self._node_id: mine} if mine is not None else {}
+        for peer, answer in answers.items():
+            if answer["at"] is not None:
+                values[peer] = answer["at"]
+        counted = Counter(value for node, value in values.items() if node in voters)
+        best, count = counted.most_common(1)[0] if counted else (b"", 0)
+        has_majority = count > len(voters) // 2
+        if is_all_known and index == watch.unconfirmed and (mine == best or not has_majority):
+            watch.accept(index)  # no majority has rejected the entry that this host applied
+        elif mine is None or not has_majority:
+            others = sorted(values.keys() - {self._node_id})
+            self.undecided = f"running hashes at entry {index} differ between {self._node_id} and {others}, no majority"
+        elif mine == best:
+            watch.accept(index)
+            for peer, value in values.items():
+                if value != best:
+                    self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")
+        elif held is not None and held.cause.is_refusal:
+            here = f"but not on {self._node_id}, which is retrying: {held.cause.summary}"
+            self.undecided = f"entry {index} is applied on the other hosts, {here}"
+        else:
+            self._diverged(history, index, next(node for node in sorted(values) if values[node] == best))
+
+    def _note(self, peer: str, text: str) -> None:
+        """Record how a peer differs from the majority. An empty `text` means that it does not."""
+        if text and peer not in self.differing:
+            fields = log_fields("divergence_found", node=self._node_id, peer=peer, reason=text)
+            logger.error(
+                "%s: the database of %s has diverged: %s. Run `manage.py raft status` to see how to repair it",
+                self._node_id,
+                peer,
+                text,
+                extra=fields,
+            )
+        if text:
+            self.differing[peer] = text
+        else:
+            self.differing.pop(peer, None)
+
+    def _peers(self) -> list[str]:
+        return sorted(self._service.state.raft.configuration.servers.keys() - {self._node_id})
+
+    def _ask(self, peer: str, index: int) -> dict[str, Any] | None:
+        """Return the peer's fingerprint at `index`, or None if it does not respond."""
+        try:
+            answer: dict[str, Any] = self._ask_peer(peer, "fingerprint", {"index": index})
+        except (RaftlogError, OSError):
+            return None
+        return answer
+
+    # For the scan (scan.py)
+
+    def save_overruled_writes(self) -> None:
+        """Save the writes that only this host applied, before a snapshot replaces them. Raises SnapshotError."""
+        if (
+            self._overruled is None
+            or self._overruled[0] is not self._watch.history
+            or self._saved is self._watch.history
+        ):
+            return
+        history, index, peer = self._overruled
+        reader = self.open_reader()
+        try:
+            with closing(reader):
+                ask = partial(self._ask_peer, peer)
+                indexes, rows = find_lost_writes(history, index, reader, ask, self._service.read_entry)
+            if indexes:
+                self.save_lost_writes(indexes, rows, f"this host applied entry {index}, which the majority rejected")
+        except (RaftlogError, OSError, self.driver_error) as error:
+            raise SnapshotError(f"the writes that only this host has applied are not saved yet: {error}") from error
+        self._saved = history
+
+    def is_alone(self) -> bool:
+        voters: frozenset[str] = self._service.state.raft.configuration.all_voters
+        return voters == {self._node_id}
+
+    def handle_edit(self, table: str, index: int) -> None:
+        """Handle a table that differs from what the log produced. This node has diverged, whatever its peers hold."""
+        self._declare(lambda diagnoser: diagnoser.changed_by_hand(table, index), stop_serving=not self.is_alone())
+
+    # After a divergence
+
+    def _diverged(self, history: History, index: int, peer: str) -> None:
+        """Handle a majority, which includes `peer`, having a different running hash at `index`."""
+        held = self._watch.held
+        if held is not None and held.index == index:
+            self._declare(lambda diagnoser: diagnoser.refused(held, peer), stop_serving=True)
+        elif overruled := self._diagnoser(None).overruled_entry(index, peer):
+            self._overruled = history, overruled, peer
+            reason = f"this host's result for entry {overruled} differs from the majority's"
+            self._watch.want_snapshot(history, overruled, f"{reason}: it will fetch a snapshot from a peer")
+        else:
+            self._declare(lambda diagnoser: diagnoser.since(index, peer), stop_serving=True)
+
+    def _declare(self, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
+        with self._declaring:
+            if self.divergence is not None:
+                return
+            if stop_serving:
+                self._service.stop_serving(
+                    "this node's database has diverged from the majority's; searching for the differences"
+                )
+            divergence = self._diagnose(name)
+            text = f"this node's database has diverged {divergence}"
+            if stop_serving:
+                text = f"{text}. It refuses linearizable reads and proposals. {REPAIR_ADVICE}"
+                self._service.state.stop_serving(text)
+                self._watch.diverge(text)
+            self.divergence = divergence
+            fields = log_fields("divergence_found", node=self._node_id, index=divergence.index, reason=text)
+            logger.critical("%s: %s", self._node_id, text, extra=fields)
+        self._on_divergence(divergence)
+
+    def _diagnoser(self, reader: TableReader | None) -> Diagnoser:
+        deadline = clock.monotonic() + DIAGNOSIS_TIME
+        history, read_entry = self._watch.history, self._service.read_entry
+
+        def is_late() -> bool:
+            return self.stopping.is_set() or clock.monotonic() > deadline
+
+        return Diagnoser(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late)
+
+    def _diagnose(self, name: Callable[[Diagnoser], Divergence]) -> Divergence:
+        try:
+            with closing(self.open_reader()) as reader:
+                return name(self._diagnoser(reader))
+        except self.driver_error as error:
+            self.log_unreadable("the rows that differ cannot be read", error)
+            return Divergence(self._node_id, self._watch.history.last_index, False, "unknown", "", 0, [], [], "")
+
+    def log_unreadable(self, text: str, error: Exception) -> None:
+        fields = log_fields("scan_failed", node=self._node_id, reason=str(error))
+        logger.warning(
+            "%s: %s: %s. Check the database with `manage.py raft verify --database`",
+            self._node_id,
+            text,
+            error,
+            extra=fields,
+        )
+
+    @property
+    def driver_error(self) -> type[Exception]:
+        error: type[Exception] = connections[self._machine.alias].Database.Error  # type: ignore[attr-defined]
+        return error

@@ -1,0 +1,65 @@
+"""Saves acknowledged writes that a majority has rejected, as JSON files in the data directory, and reports them.
+
+operations/divergence/lost_writes.py finds them. `raft status` warns about each file until an operator removes it.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from typing import Any, Final
+
+from raftlog.conf import Settings
+from raftlog.operations.divergence.lost_writes import Rows
+from raftlog.operations.inspection.entries import ALL_VALUES, describe_entry, plain
+from raftlog.operations.inspection.read_log import columns_of
+from raftlog.raft.log.access import create_private
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.server import RaftServer
+from raftlog.snapshots.file import rename_durably
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.divergence")
+
+DIRECTORY: Final = "lost-writes"
+ADVICE: Final = "Fix the cause, repeat the writes that you still need, and remove the file"
+
+
+class LostWrites(Component):
+    """A component without threads. Any thread may call its methods."""
+
+    def __init__(self, settings: Settings, service: RaftServer) -> None:
+        super().__init__(settings.node_id, service.died)
+        self._directory = settings.data_dir / DIRECTORY
+        self._alias = settings.database
+        self._read_entry = service.read_entry
+
+    def save(self, indexes: list[int], rows: Rows, reason: str) -> None:
+        """See fingerprints.lost_writes.SaveLostWrites."""
+        path = self._directory / f"{indexes[0]}-{indexes[-1]}.json"
+        logger.critical(
+            "%s: acknowledged writes may be lost: %s. They are being saved in %s. %s",
+            self._node_id,
+            reason,
+            path,
+            ADVICE,
+            extra=log_fields("writes_lost", node=self._node_id, index=indexes[0], about=str(path), reason=reason),
+        )
+        with columns_of(self._alias) as columns:
+            payloads = {index: self._read_entry(index) for index in indexes}
+            entries = [
+                describe_entry(index, payload, columns, ALL_VALUES) if payload else {"index": index}
+                for index, payload in payloads.items()
+            ]
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        partial = path.with_suffix(".part")
+        create_private(partial)
+        partial.write_text(json.dumps(plain({"reason": reason, "entries": entries, "rows": rows}), indent=2))
+        rename_durably(partial, path)
+
+    def status(self) -> dict[str, Any]:
+        files = sorted(self._directory.glob("*.json"))
+        if not files:
+            return {}
+        more = f" and {len(files) - 1} more files" if len(files) > 1 else ""
+        return {"warnings": [f"acknowledged writes may be lost: see {files[0]}{more}. {ADVICE}"]}

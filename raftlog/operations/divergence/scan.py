@@ -1,0 +1,201 @@
+"""The background scan, which compares tables with their checksums (rule: fingerprints).
+
+It reads all tables at startup, after an outside change, and every hour. It also reads a table soon after an entry has
+left it *unhashed*. The checksum of such a table lacks a constant, the remainder, which is the same on all hosts with
+the same rows. A node that finds one remainder on a majority of the voters proposes it, and that entry completes the
+checksum everywhere. A host with other rows then differs from its own checksum, as it would after an edit.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Collection
+from contextlib import closing, suppress
+from math import inf
+from typing import Any, Final
+
+from raftlog.apply.failures import SESSION_EXPIRED, is_damage, refusal_of
+from raftlog.apply.held import Watch
+from raftlog.apply.transactions.fingerprint import Remainder
+from raftlog.apply.transactions.write_set import Checksum, reservation
+from raftlog.client.session import ClientSession
+from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.operations.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
+from raftlog.operations.divergence.differences import BY_HAND, LIKELY_CAUSE, ScanEnded, pausing, remainders
+from raftlog.raft.consensus.entries import RESERVE
+from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.ports import APPLIED, REFUSED
+from raftlog.raft.server.server import RaftServer
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.divergence")
+
+INTERVAL: Final = 1.0  # seconds between looks for work
+SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
+FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first scan on a node that has no peers
+UNHASHED_DELAY: Final = 5.0  # seconds until an unhashed table is read, because the next migration may change it again
+PROPOSAL_TIMEOUT: Final = 1.0  # seconds; short, so that the node can stop
+# The ratio of a scan's idle time to its working time: after an outside change, and for all other scans.
+REST_AFTER_CHANGE: Final = 1.0
+REST_ROUTINE: Final = 9.0
+MAX_REST: Final = 0.5  # seconds
+INTERRUPTED: Final = (
+    "this host crashed during a commit, so its tables are not checked for edits before a snapshot replaces them"
+)
+
+
+class Scanner(Component):
+    """Runs the scan thread, which writes the fields. So does find_edits(), with single operations that need no lock."""
+
+    def __init__(
+        self,
+        service: RaftServer,
+        watch: Watch,
+        comparison: Comparison,
+        ask_peer: AskPeer,
+        on_death: Callable[[str, BaseException], None],
+    ) -> None:
+        super().__init__(service.state.raft.node_id, on_death)
+        self._service = service
+        self._watch = watch
+        self._comparison = comparison
+        self._ask_peer = ask_peer
+        self._session = ClientSession(service)
+        self._history = watch.history  # stands for the database that the fields below describe
+        self._due: dict[str, float] = {}  # table -> when to read it, ahead of the routine scan
+        self._found: dict[str, Remainder] = {}  # unhashed table -> its remainder here
+        self._proposed: dict[str, Remainder] = {}  # the last remainder of each table that this node got into the log
+        self._disputed: list[str] = []  # tables whose remainders differ between voters, without a majority
+        self._stale: dict[str, str] = {}  # table -> how one of its indexes is stale, as of the last routine scan
+        self._changes_seen = 0  # how many changes by other programs the last whole scan has covered
+        self._has_found_edit = False  # whether a scan has found an edit, even if its rows could not be identified
+        self.add_thread("scan", self._main, inf)  # it is throttled, and may take hours
+
+    def status(self) -> dict[str, Any]:
+        warnings = [
+            f"an index of {table} differs from what this host now computes ({text}), so queries may miss rows. "
+            f"This can happen when SQLite or a function changes. {REPAIR_ADVICE}"
+            for table, text in sorted(self._stale.items())
+        ]
+        warnings += [
+            f"the rows of {table} differ between hosts, and no majority agrees. Run `manage.py raft digest`"
+            for table in self._disputed
+        ]
+        if self._watch.last_certain_change > self._changes_seen and self._comparison.divergence is None:
+            warnings.append(f"the database was written to outside the log ({LIKELY_CAUSE}). Its rows are being checked")
+        return {"warnings": warnings}
+
+    @request("remainders")
+    def _answer(self, arguments: dict[str, Any]) -> dict[str, Remainder]:
+        return dict(self._found)
+
+    def _main(self, set_status: Callable[[str], None]) -> None:
+        """Run the thread's main loop."""
+        # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not scan every row.
+        next_scrub = clock.monotonic() + (FIRST_SCAN_DELAY if self._comparison.is_alone() else 0.0)
+        while not self.stopping.is_set():
+            if self._history is not self._watch.history:  # a snapshot may have brought unhashed tables
+                self._history, self._found, next_scrub = self._watch.history, {}, 0.0
+            changes, seen = self._watch.changes, self._changes_seen
+            if not self._watch.diverged and self._watch.history.last_index:
+                set_status("comparing tables with their sums")
+                is_due = changes != seen or clock.monotonic() >= next_scrub
+                if is_due and self.scan(REST_AFTER_CHANGE if changes != seen else REST_ROUTINE):
+                    self._changes_seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
+                self.scan_unhashed()
+                self.establish()
+            set_status("waiting for a reason to compare tables")
+            self._watch.wait(INTERVAL)
+
+    def scan(self, rest: float, tables: Collection[str] = (), *, before_snapshot: bool = False) -> bool:
+        """Read `tables`, or all of them, idling `rest` times as long as it works. Return True if completed."""
+        changed_at = 0 if tables else self._watch.take_changed_at()
+        pause, history = pausing(self.stopping, rest, MAX_REST), self._watch.history
+        try:
+            with closing(self._comparison.open_reader()) as reader:
+                # The node can no longer apply that entry, so only the snapshot ends this state.
+                if before_snapshot and reader.has_interrupted_commit():
+                    fields = log_fields("scan_failed", node=self._node_id, reason=INTERRUPTED)
+                    logger.warning("%s: %s", self._node_id, INTERRUPTED, extra=fields)
+                    return False
+                for table, index, found in remainders(reader, pause, tables):
+                    if history is not self._watch.history and not before_snapshot:
+                        return False  # the database was replaced
+                    self._judge(table, changed_at or index, found)
+                if rest == REST_ROUTINE and not tables:
+                    with reader.snapshot() as snapshot:
+                        self._stale = snapshot.stale_indexes(pause)
+        except ScanEnded:
+            return False
+        except self._comparison.driver_error as error:
+            if before_snapshot and not is_damage(error):
+                raise SnapshotError(f"the scan for edits failed: {error}. If this persists: {REPAIR_ADVICE}") from error
+            self._comparison.log_unreadable("the tables could not be scanned; the node will retry", error)
+            return False
+        return True
+
+    def _judge(self, table: str, index: int, found: Remainder) -> None:
+        """Keep the remainder of an unhashed table. Only an edit can have changed one that was found before."""
+        before = self._found.get(table, found)
+        if found.is_edit or (found.since == before.since and found != before):
+            self._has_found_edit = True
+            self._comparison.handle_edit(table, index)
+        elif found.since:
+            self._found[table] = found
+        else:
+            self._found.pop(table, None)
+
+    def find_edits(self) -> str:
+        """Scan now and describe any rows that no entry wrote, or return "". Thread-safe. Raises SnapshotError."""
+        self._comparison.save_overruled_writes()
+        self.scan(rest=0.0, before_snapshot=True)
+        found = self._comparison.divergence
+        is_edited = found and (found.cause == BY_HAND or self._has_found_edit)
+        return f"rows that are not in any log would be lost: {found}" if is_edited else ""
+
+    # Unhashed tables
+
+    def scan_unhashed(self) -> None:
+        """Read the tables that entries have left unhashed, or given a remainder that this node has not found."""
+        now = clock.monotonic()
+        for table, (since, established) in self._watch.take_unhashed().items():
+            found = self._found.get(table)
+            if established is not None and found == (since, established):
+                self._found.pop(table, None)
+                self._due.pop(table, None)
+            elif established is not None or found is None or found.since != since:
+                self._due[table] = now + (UNHASHED_DELAY if established is None else 0.0)
+        for table in [table for table, moment in self._due.items() if moment <= now]:
+            if self.scan(REST_ROUTINE, [table]):
+                del self._due[table]
+
+    def establish(self) -> None:
+        """Propose each remainder that a majority of the voters has found."""
+        waiting = {table: found for table, found in dict(self._found).items() if self._proposed.get(table) != found}
+        voters, disputed = self._service.state.raft.configuration.all_voters, []
+        answers: list[dict[str, Any]] = [waiting] if self._node_id in voters else []
+        for peer in sorted(voters - {self._node_id}) if waiting else ():
+            with suppress(RaftlogError, OSError):
+                answers.append(self._ask_peer(peer, "remainders", {}))
+        for table, mine in waiting.items():
+            theirs = (Remainder(*answer[table]) for answer in answers if table in answer)
+            votes = Counter(found for found in theirs if found.since == mine.since)
+            if votes[mine] > len(voters) // 2:
+                self._propose(table, mine)
+            elif len(votes) > 1 and max(votes.values()) <= len(voters) // 2:
+                disputed.append(table)
+        self._disputed = disputed
+
+    def _propose(self, table: str, found: Remainder) -> None:
+        """A failed proposal is repeated in the next round. Only the first entry for a remainder has an effect."""
+        session = self._session
+        with suppress(RaftlogError):
+            session.open(PROPOSAL_TIMEOUT)
+            pending = session.submit(reservation(Checksum(table, *found)), PROPOSAL_TIMEOUT, RESERVE)
+            outcome = pending.wait(PROPOSAL_TIMEOUT) or session.give_up(pending)
+            if outcome.status == APPLIED:
+                self._proposed[table] = found
+            elif outcome.status == REFUSED and refusal_of(outcome)[0] == SESSION_EXPIRED:
+                self._session = ClientSession(self._service)

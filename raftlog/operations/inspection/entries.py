@@ -1,0 +1,301 @@
+"""Describes log entries in readable form: the arguments of a command, or the rows of a transaction.
+
+Descriptions are plain data, although database values may have types that JSON lacks; see plain(). An entry that cannot
+be decoded is described as such instead of raising an exception. The module keeps no state.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.apply import features
+from raftlog.apply.metadata.sessions import program_of
+from raftlog.apply.transactions.write_set import (
+    Abort,
+    Addition,
+    Checksum,
+    Deletes,
+    Fragment,
+    Inserts,
+    Notifications,
+    Primary,
+    Replay,
+    SequencePositions,
+    SequenceSet,
+    Statement,
+    Statistics,
+    Step,
+    Updates,
+    UpkeepStatement,
+    VirtualWrite,
+    WriteSet,
+    decode_write_set,
+)
+from raftlog.commands import codec
+from raftlog.exceptions import InvalidEntry
+from raftlog.raft.consensus import entries as kinds
+from raftlog.raft.consensus.configuration import decode_configuration
+from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
+from raftlog.uploads.change import decode_change
+from raftlog.utils.redaction import OMITTED
+
+KIND_NAMES: Final = {
+    kinds.NO_OP: "no-op",
+    kinds.CONFIGURATION: "configuration",
+    kinds.OPEN_SESSION: "session",
+    kinds.COMMAND: "command",
+    kinds.TRANSACTION: "transaction",
+    kinds.SCHEMA: "schema",
+    kinds.RESERVE: "reserve",
+    kinds.FRAGMENT: "fragment",
+    kinds.FILE: "file",
+    kinds.TIME_SET_BACK: "time set back",
+    kinds.FEATURE_VERSION: "feature version",
+}
+SHOWN: Final = 60  # characters of a value in a line
+# The words that say what kind of statement it is. Anything after them may be a value.
+_KEYWORDS: Final = re.compile(
+    r"(\s*(ALTER|ANALYZE|COMMENT|CREATE|DELETE|DOMAIN|DROP|EXTENSION|FUNCTION|GRANT|INDEX|INSERT|MATERIALIZED|OR|POLICY"
+    r"|REFRESH|REINDEX|REPLACE|REVOKE|SCHEMA|SEQUENCE|TABLE|TRIGGER|TRUNCATE|TYPE|UNIQUE|UPDATE|VIEW|VIRTUAL)\b)+",
+    re.IGNORECASE,
+)
+
+
+class Visibility(NamedTuple):
+    """Which of the application's values a description includes (rule: secrets)."""
+
+    arguments: bool  # those of commands, as well as idempotency keys and the names of files and notification channels
+    statements: bool  # the text of SQL statements
+    rows_of: Callable[[str], bool]  # whether the keys and values of this table are included
+
+
+ALL_VALUES: Final = Visibility(arguments=True, statements=True, rows_of=lambda table: True)
+NO_VALUES: Final = Visibility(arguments=False, statements=False, rows_of=lambda table: False)
+
+
+class Columns(NamedTuple):
+    """The names of a table's columns, and the positions of its key."""
+
+    names: Sequence[str]
+    key: Sequence[int]
+
+
+# (table, digest of its schema when the entry was written) -> its columns, or None if that schema is unknown.
+ColumnsOf = Callable[[str, bytes], Columns | None]
+
+
+def describe(batch: EntryBatch, columns_of: ColumnsOf, visible: Visibility) -> Iterator[dict[str, Any]]:
+    """Yield each entry as plain data."""
+    index = batch.first_index
+    for count, term, log_time in batch.runs:
+        start = index - batch.first_index
+        for payload in batch.payloads[start : start + count]:
+            moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
+            when = {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
+            yield when | describe_entry(index, payload, columns_of, visible)
+            index += 1
+
+
+def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
+    """Describe one entry like describe(), but without its term and time."""
+    kind = payload[0]
+    entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
+    try:
+        if kind in CLIENT_KINDS:
+            header = client_header(payload)
+            entry |= {"session": header.session.hex(), "sequence": header.sequence}
+        if kind == kinds.OPEN_SESSION:
+            entry["opened_by"] = program_of(payload[HEADER_BYTES:])
+        if kind == kinds.COMMAND:
+            body = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
+            arguments = body.arguments if visible.arguments else None
+            entry |= {"command": body.name, "version": body.version, "arguments": arguments}
+            if body.keyed is not None and visible.arguments:
+                entry |= {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key}
+        elif kind in WRITE_SET_KINDS:
+            entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, visible)
+        elif kind == kinds.FILE:
+            change = decode_change(memoryview(payload)[HEADER_BYTES:])
+            name = change.name.decode(errors="replace") if visible.arguments else None
+            entry["file"] = {"action": change.action, "name": name, "offset": change.offset, "bytes": len(change.data)}
+        elif kind == kinds.CONFIGURATION:
+            entry["members"] = _members(payload)
+        elif kind == kinds.FEATURE_VERSION:
+            entry["feature_version"] = features.decode(payload)
+    except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
+        entry["undecodable"] = f"{type(error).__name__}: {error}"
+    return entry
+
+
+def time_of(entry: dict[str, Any]) -> datetime.datetime | None:
+    """Return a described entry's log time, or None for the first entry of a cluster, which no leader has dated."""
+    moment = datetime.datetime.fromisoformat(entry["time"])
+    return moment if moment.timestamp() else None
+
+
+def _members(payload: bytes) -> dict[str, Any]:
+    configuration = decode_configuration(payload)
+    return {
+        "voters": list(configuration.voters),
+        "outgoing": list(configuration.outgoing),
+        "learners": list(configuration.learners),
+        "addresses": {node_id: server.address for node_id, server in configuration.servers.items()},
+    }
+
+
+def _write_set(write_set: WriteSet, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
+    changes: list[dict[str, Any]] = []
+    for step in write_set.steps:
+        if isinstance(step, Inserts | Updates | Deletes):
+            table, digest = write_set.tables[step.table]
+            changes += _rows(step, table, columns_of(table, digest), visible.rows_of(table))
+        else:
+            changes += _other_changes(step, visible)
+    if stored := write_set.fragments:
+        commit = {"operation": "commit", "stream": stored.stream.hex(), "bytes": stored.size}
+        changes += [commit | {"table": name} for name in sorted(dict(write_set.tables))] or [commit]
+    return {
+        "base": write_set.base,
+        "rows": write_set.row_count,
+        "tables": sorted({change["table"] for change in changes if "table" in change}),
+        "changes": changes,
+        "read_tables": write_set.read_tables,
+        "read_rows": len(write_set.read_rows),
+    }
+
+
+def _other_changes(step: Step, visible: Visibility) -> Iterator[dict[str, Any]]:
+    if isinstance(step, Statement | VirtualWrite | UpkeepStatement):
+        yield {"operation": "statement", "sql": step.sql if visible.statements else _kind_of(step.sql)}
+    elif isinstance(step, Statistics):
+        yield from [{"operation": "statement", "sql": f"ANALYZE {table}"} for table in step.tables]
+    elif isinstance(step, Replay):
+        sql = step.sql if visible.statements else OMITTED  # on PostgreSQL it contains the parameters
+        yield {"operation": "statement", "table": step.table, "sql": sql, "count": step.count}
+    elif isinstance(step, Addition):
+        where = {step.where.replace(f'"{step.table}".', "").replace('"', ""): step.parameters} if step.where else {}
+        values = {f"{column}+": amount for column, amount in step.added.items()} | step.assigned
+        change = {"operation": "add", "table": step.table, "count": step.count}
+        is_visible = visible.rows_of(step.table)
+        yield change | {"key": where if is_visible else None, "values": values if is_visible else None}
+    elif isinstance(step, Notifications):
+        for channel, count in Counter(channel for channel, _ in step.sent).items():
+            yield {"operation": "notify", "channel": channel if visible.arguments else OMITTED, "count": count}
+    elif isinstance(step, Fragment):
+        yield {"operation": "fragment", "stream": step.stream.hex(), "bytes": len(step.data)}
+    else:
+        yield from _bookkeeping(step)
+
+
+def _kind_of(sql: str) -> str:
+    """For example "CREATE UNIQUE INDEX …"."""
+    found = _KEYWORDS.match(sql)
+    return f"{found[0].strip()} {OMITTED}" if found else OMITTED
+
+
+def _bookkeeping(step: Step) -> Iterator[dict[str, Any]]:
+    if isinstance(step, SequenceSet):
+        yield {"operation": "counter", "table": step.table, "value": step.value}
+    elif isinstance(step, SequencePositions):
+        yield from [{"operation": "counter", "table": name, "value": last} for name, last, _ in step.positions]
+    elif isinstance(step, Primary):
+        yield {"operation": "primary", "node_id": step.node_id}
+    elif isinstance(step, Abort):
+        yield {"operation": "abort", "gid": step.gid}
+    elif isinstance(step, Checksum):
+        yield {"operation": "checksum", "table": step.table}
+
+
+def _rows(
+    step: Inserts | Updates | Deletes, table: str, columns: Columns | None, is_visible: bool
+) -> Iterator[dict[str, Any]]:
+    for row in step.rows:
+        change: dict[str, Any] = {"operation": type(step).__name__.lower()[:-1], "table": table}
+        if isinstance(step, Inserts):
+            values = dict(zip(_names(columns, range(len(row))), row, strict=True))
+            change["values"] = values if is_visible else None
+        else:
+            changed = step.columns if isinstance(step, Updates) else []
+            width = len(row) - 1 - len(changed)  # a row holds the key, the old row's hash, then the new values
+            key = _names(columns, columns.key) if columns else [f"key {n}" for n in range(width)]
+            change["key"] = dict(zip(key, row[:width], strict=False)) if is_visible else None
+            if isinstance(step, Updates):
+                values = dict(zip(_names(columns, changed), row[width + 1 :], strict=True))
+                change["values"] = values if is_visible else None
+        yield change
+
+
+def _names(columns: Columns | None, positions: Sequence[int]) -> list[str]:
+    """Return the column names, falling back to zero-based positions if they are unknown."""
+    names = columns.names if columns is not None else ()
+    return [names[position] if position < len(names) else f"column {position}" for position in positions]
+
+
+def plain(value: Any) -> Any:
+    """Make a value JSON-serializable: bytes become hex digits, and other unsupported types become strings."""
+    if isinstance(value, dict):
+        return {key if isinstance(key, str) else str(key): plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [plain(item) for item in value]
+    if isinstance(value, bytes):
+        return value.hex()
+    return value if value is None or isinstance(value, str | int | float) else str(value)
+
+
+# One-line summaries
+
+
+def line_of(entry: dict[str, Any]) -> str:
+    """One line that says what the entry does."""
+    if "undecodable" in entry:
+        return f"cannot be decoded: {entry['undecodable']}"
+    if "command" in entry:
+        given = entry["arguments"]
+        return f"{entry['command']} v{entry['version']} {'…' if given is None else _pairs(given)}".rstrip()
+    if "changes" in entry:
+        return "; ".join(map(_change_line, entry["changes"])) or "changes nothing"
+    if "feature_version" in entry:
+        return f"raised to {entry['feature_version']}"
+    if file := entry.get("file"):
+        words = [file["action"], "…" if file["name"] is None else file["name"] and repr(file["name"])]
+        return " ".join(filter(None, [*words, file["bytes"] and f"({file['bytes']} bytes at offset {file['offset']})"]))
+    if "members" in entry:
+        members = entry["members"]
+        parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]
+        return "; ".join(parts)
+    return f"session {entry['session']} of {entry['opened_by']}" if "opened_by" in entry else ""
+
+
+def _change_line(change: dict[str, Any]) -> str:
+    operation = change["operation"]
+    if operation == "statement":
+        return " ".join(change["sql"].split())
+    if "stream" in change:
+        what = f"{operation} {change.get('table', '')}".rstrip()
+        return f"{what} ({change['bytes']} bytes of stream {change['stream'][:8]})"
+    if operation == "counter":
+        return f"counter of {change['table']} = {change['value']}"
+    if operation in ("primary", "abort"):
+        return f"{operation} {change.get('node_id') or change['gid']}"
+    if operation == "notify":
+        return f"{change['count']} notifications on {change['channel']}"
+    if operation == "add" and change["values"]:
+        where = "".join(f" where {text} {shorten(values)}" for text, values in change["key"].items())
+        return f"add {change['table']} {_pairs(change['values'])}{where}"
+    values = ": ".join(_pairs(change[part]) for part in ("key", "values") if change.get(part) is not None)
+    return f"{operation} {change['table']} {values}".rstrip()
+
+
+def _pairs(values: dict[str, Any]) -> str:
+    return " ".join(f"{name}={shorten(value)}" for name, value in values.items())
+
+
+def shorten(value: Any) -> str:
+    text = value.hex() if isinstance(value, bytes) else repr(value)
+    return text if len(text) <= SHOWN else f"{text[: SHOWN - 1]}…"

@@ -1,0 +1,1 @@
+"""Adds, removes and replaces members, and keeps track of their addresses."""

@@ -1,0 +1,263 @@
+"""Membership changes for subcommands and the admin: finds the leader, requests the change and waits for it."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from raftlog.conf import Settings, parse_address
+from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, RaftlogError
+from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.status.catching_up import CatchingUp, OnProgress
+from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.operations.status.status import in_directory
+from raftlog.raft.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
+from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.utils import clock
+
+POLL_INTERVAL: Final = 0.1  # seconds between polls of a change in progress
+SLOWER: Final = 3  # times as long while a node pulls a snapshot
+FOLLOW_OR_CANCEL: Final = "Follow it with `manage.py raft members`, or cancel it with `raft members --abandon`."
+
+
+class ChangeUnconfirmed(RaftlogError):
+    """The leader did not confirm the change in time. It may have started, and may still complete."""
+
+
+class Cluster:
+    """The cluster as its leader sees it. Used by one thread; only refresh() changes its fields.
+
+    Methods raise ConfigurationChangeRefused if the change cannot be made, and ChangeUnconfirmed if its outcome is
+    unknown. refresh() raises NodeUnavailable if no leader responds within `leader_timeout` seconds.
+    """
+
+    def __init__(self, settings: Settings, *, leader_timeout: float = 10.0) -> None:
+        self.settings = settings
+        self._leader_timeout = leader_timeout
+        # The leader's status, as of the last refresh().
+        self.status = NodeStatus()
+        # The leader's address. None if it is this host's node, or has not been found yet.
+        self._address: str | None = None
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Fetch the current leader's status."""
+        if reason := poll(self._ask_leader, self._leader_timeout):
+            raise NodeUnavailable(f"{reason}. `manage.py raft status` shows which nodes are reachable.")
+
+    def _ask_leader(self) -> str:
+        """Store the leader's response in `status` and return "", or return why no leader responded."""
+        reasons, asked = [], set()
+        for address in self._addresses():
+            if address in asked:
+                continue
+            asked.add(address)
+            try:
+                status = fetch_status(self.settings, address)
+                if status.role != "leader" and status.leader_id in status.members:
+                    leader = status.members[status.leader_id]
+                    address = leader.found_at or leader.address
+                    status = fetch_status(self.settings, address)
+            except (RaftlogError, OSError) as error:
+                reasons.append(f"{address or 'the local node'}: {error}")
+                continue
+            if status.role == "leader":
+                self.status, self._address = status, address
+                return ""
+            reasons.append(f"{status.node_id} knows no leader")
+        return f"No leader answers ({'; '.join(reasons)})"
+
+    def _addresses(self) -> Iterator[str | None]:
+        """Yield addresses of nodes that may be the leader or know it. The log is read last, because that is slow."""
+        yield from (self._address, None, *self.settings.members.values())
+        yield from (member.address for member in (self.members or in_directory(self.settings).members).values())
+
+    @property
+    def leader_id(self) -> str:
+        return self.status.node_id
+
+    @property
+    def members(self) -> dict[str, MemberStatus]:
+        return self.status.members
+
+    @property
+    def configuration(self) -> Configuration:
+        return configuration_from_data(self.status.configuration)
+
+    def member(self, node_id: str) -> MemberStatus:
+        if node_id not in self.members:
+            raise ConfigurationChangeRefused(f"{node_id} is not a member. Choose one of {', '.join(self.members)}.")
+        return self.members[node_id]
+
+    def present_or_former_member(self, node_id: str) -> MemberStatus:
+        """Like member(), but also accept a member that an earlier run of the same command has already removed."""
+        return self.status.former_members.get(node_id) or self.member(node_id)
+
+    def wait_until_stable(self, timeout: float, on_progress: OnProgress) -> None:
+        """Wait until no change is in progress. The leader completes a change even if its command was killed."""
+        joining, nodes = self.configuration, CatchingUp(on_progress)
+        addresses = {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
+        while self.configuration.goal_voters or not self.status.configuration_committed:
+            self._poll(nodes, addresses, timeout)
+        while nodes.behind(self.status.configuration_index) and set(addresses) <= set(self.members):
+            self._poll(nodes, addresses, timeout)
+
+    def request(self, name: str, arguments: Mapping[str, Any]) -> Any:
+        """Send a request to the leader."""
+        try:
+            return ask(self.settings, name, dict(arguments), target=self._address, timeout=self._leader_timeout)
+        except NodeUnavailable as error:
+            raise ChangeUnconfirmed(
+                f"{self.leader_id} did not respond, but may have made the change: {error}. "
+                "Check `manage.py raft members` before you retry."
+            ) from error
+        except RaftlogError as error:
+            raise ConfigurationChangeRefused(
+                f"{self.leader_id} refused: {error}. See `manage.py raft members`"
+            ) from error
+
+    def hand_over(self, to: str, asked_by: str) -> str:
+        """Transfer leadership to the voter `to`, or to the best candidate if it is "". Returns that voter's ID."""
+        asked_by = f"{asked_by} on {socket.gethostname()}"
+        return str(self.request("transfer", {"to": to, "asked_by": asked_by})["to"])
+
+    def refuse_impossible(self, target: Configuration) -> None:
+        """Raise if `target` has no voters, changes nothing, or lacks a majority that the leader can reach."""
+        if not target.voters:
+            raise ConfigurationChangeRefused("This would leave no voters. Keep or add at least one.")
+        if target == self.configuration:
+            raise ConfigurationChangeRefused(f"Nothing to change: the cluster already has {describe(target)}.")
+        down = [n for n in target.voters if n != self.leader_id and n in self.members and not self.members[n].connected]
+        if 2 * len(down) >= len(target.voters):
+            raise ConfigurationChangeRefused(
+                f"The voters would be {', '.join(target.voters)}, but {', '.join(sorted(down))} cannot be reached, so "
+                "the cluster could no longer accept writes. Bring them back first, or remove them instead."
+            )
+
+    def change_to(self, target: Configuration) -> None:
+        """Start the change."""
+        arguments = {"target": configuration_as_data(target), "based_on": self.status.configuration_index}
+        self.request("change_members", arguments)
+
+    def require_space(self, target: Configuration) -> None:
+        """Raise if a new member of `target` has no room for the database, or the leader has none for a snapshot."""
+        if self.status.snapshots is None:  # the cluster has no database
+            return
+        for node_id, address in self._newcomers(target).items():
+            applied = fetch_status(self.settings, address, timeout=self._leader_timeout).last_applied
+            needs_snapshot = applied < self.status.first_index - 1
+            if needs_snapshot or not applied:
+                size = self._check(self.leader_id, self._address, "snapshot_size", {"is_needed": needs_snapshot})
+                self._check(node_id, address, "snapshot_fits", size)
+
+    def _check(self, node_id: str, address: str | None, name: str, arguments: dict[str, Any]) -> Any:
+        try:
+            return ask(self.settings, name, arguments, target=address, timeout=self._leader_timeout)
+        except RequestFailed as error:
+            raise ConfigurationChangeRefused(f"Nothing was changed. On {node_id}, {error.text}.") from error
+
+    def _newcomers(self, target: Configuration) -> dict[str, str]:
+        known = {(node_id, server.incarnation) for node_id, server in self.configuration.servers.items()}
+        return {n: server.address for n, server in target.servers.items() if (n, server.incarnation) not in known}
+
+    def complete(self, target: Configuration, timeout: float, on_progress: OnProgress) -> None:
+        """Make the change, and wait until it is committed and its new members and voters have the database.
+
+        `timeout` limits the seconds without progress.
+        """
+        promoted = {n: target.servers[n].address for n in target.voters if not self.configuration.is_voter(n)}
+        addresses, nodes = self._newcomers(target) | promoted, CatchingUp(on_progress)
+        self.change_to(target)
+        self.refresh()
+        self._note_progress(nodes, addresses)
+        while not self._is_done(target, nodes) or nodes.behind(self.status.configuration_index):
+            self._poll(nodes, addresses, timeout)
+
+    def _note_progress(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
+        for node_id, address in addresses.items():
+            with contextlib.suppress(RaftlogError, OSError):
+                nodes.note(node_id, fetch_status(self.settings, address))
+        nodes.show(self.status.last_index)
+
+    def _poll(self, nodes: CatchingUp, addresses: dict[str, str], timeout: float) -> None:
+        if clock.monotonic() >= nodes.moved_at + timeout:
+            is_committed = self.status.configuration_committed and not self.configuration.goal_voters
+            state, advice = (
+                (f"The change was made, but {', '.join(addresses)} has not caught up", "See `manage.py raft status`.")
+                if is_committed
+                else ("The change is still in progress", FOLLOW_OR_CANCEL)
+            )
+            raise ChangeUnconfirmed(
+                f"{state} after {timeout:g} s without progress: {describe(self.configuration)}."
+                f"{nodes.problems()} {advice}"
+            )
+        clock.sleep(POLL_INTERVAL * (SLOWER if nodes.is_pulling else 1))
+        self.refresh()
+        self._note_progress(nodes, addresses)
+
+    def _is_done(self, target: Configuration, nodes: CatchingUp) -> bool:
+        configuration = self.configuration
+        if configuration == target:
+            return self.status.configuration_committed
+        if not configuration.goal_voters:
+            raise ConfigurationChangeRefused(
+                f"The change was abandoned or superseded; the cluster now has {describe(configuration)}."
+                f"{nodes.problems()} The output of `raft run` on {self.leader_id} gives the reason."
+            )
+        return False
+
+    def incarnation_at(self, address: str, node_id: str) -> str:
+        """Return the incarnation of the node at `address`. Raises if that node cannot join this cluster."""
+        try:
+            parse_address(address)
+        except ValueError as error:
+            text = f"Invalid address {address!r}: {error}. Use ws://host:port or wss://host:port."
+            raise ConfigurationChangeRefused(text) from error
+        try:
+            status = fetch_status(self.settings, address, timeout=5.0)
+        except (RaftlogError, OSError) as error:
+            text = f"No node responds at {address}: {error}. Start `manage.py raft run` there first."
+            raise ConfigurationChangeRefused(text) from error
+        if status.node_id != node_id:
+            raise ConfigurationChangeRefused(
+                f"The node at {address} is {status.node_id}, not {node_id}. Correct the address or the ID."
+            )
+        if status.cluster_id not in ("", self.configuration.cluster_id):
+            raise ConfigurationChangeRefused(
+                f"The node at {address} belongs to another cluster ({status.cluster_id}). To add it to this one, "
+                "stop it, run `manage.py raft recover --rejoin` there (which reports any data that only that host "
+                "has), and start it again."
+            )
+        required, supported = self.status.feature_version, status.supported_feature_version
+        if required and supported and supported < required:
+            raise ConfigurationChangeRefused(
+                f"The cluster has feature version {required}, but raftlog {status.version} on {node_id} supports "
+                f"only {supported}. Install the release that the other hosts run there, and restart the node."
+            )
+        return status.incarnation
+
+
+def poll(why_not: Callable[[], str], timeout: float) -> str:
+    """Call `why_not` until it returns "" or `timeout` seconds have passed, and return its last result."""
+    deadline = clock.monotonic() + timeout
+    while (reason := why_not()) and clock.monotonic() < deadline:
+        clock.sleep(POLL_INTERVAL)
+    return reason
+
+
+def describe(configuration: Configuration) -> str:
+    text = f"voters {', '.join(configuration.voters)}"
+    if configuration.learners:
+        text += f"; learners {', '.join(configuration.learners)}"
+    if configuration.goal_voters:
+        text += f"; changing to voters {', '.join(configuration.goal_voters)}"
+    return text
+
+
+def tolerance(voters: int) -> str:
+    """Describe how many of the voters may fail."""
+    if voters == 1:
+        return "1 voter, which must not fail"
+    return f"{voters} voters, of which {(voters - 1) // 2 or 'none'} may fail"

@@ -1,0 +1,64 @@
+"""Collects the waits and the holders of locks from all members, for `raft activity` and the admin."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.client.waits import Activity
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import ask, in_parallel
+
+REQUEST: Final = "activity"
+SLOWEST_SHOWN: Final = 20
+
+
+class NodeActivity(msgspec.Struct):
+    """A node's response. `delay` says why the node itself is slow, or is ""."""
+
+    delay: str
+    activities: list[Activity] = []
+    addresses: dict[str, str] = {}  # of the members
+
+
+class ClusterActivity(NamedTuple):
+    """Each list begins with the longest. `delays` has a sentence for each node that is slow or does not respond."""
+
+    delays: dict[str, str]
+    waiting: list[Activity]
+    holding: list[Activity]
+    slowest: list[Activity]  # of the recent waits that are over
+
+
+def ask_members(members: Iterable[str], request: Callable[[str], Any]) -> dict[str, NodeActivity]:
+    """Call `request` with the ID of each member in parallel, and decode the responses."""
+
+    def ask_member(node_id: str) -> NodeActivity:
+        try:
+            return msgspec.convert(request(node_id), NodeActivity)
+        except (RaftlogError, OSError, msgspec.ValidationError):
+            return NodeActivity(f"node {node_id} does not respond")
+
+    return in_parallel(ask_member, sorted(members))
+
+
+def collect_activity(settings: Settings, timeout: float) -> ClusterActivity:
+    """Query all members. `timeout` is the seconds to wait for each connection and each response."""
+    here, addresses = settings.node_id, dict(settings.members)
+
+    def request(node_id: str) -> Any:
+        return ask(settings, REQUEST, target=None if node_id == here else addresses[node_id], timeout=timeout)
+
+    nodes = ask_members([here], request)
+    addresses = nodes[here].addresses or addresses
+    nodes |= ask_members(addresses.keys() - {here}, request)
+    found = sorted((each for node in nodes.values() for each in node.activities), key=lambda each: -each.seconds)
+    return ClusterActivity(
+        delays={node_id: node.delay for node_id, node in sorted(nodes.items()) if node.delay},
+        waiting=[each for each in found if each.event and not each.is_over],
+        holding=[each for each in found if not each.event],
+        slowest=[each for each in found if each.is_over][:SLOWEST_SHOWN],
+    )

@@ -1,0 +1,301 @@
+"""The catalog of everything that can be wrong with a node or the cluster, with the commands that fix it.
+
+`raft status`, the admin's Cluster page, the metrics and docs/operations.md all use these texts. diagnosis.py decides
+which conditions apply. The module has no mutable state.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
+
+from django.conf import settings as django_settings
+
+from raftlog.conf import parse_address
+from raftlog.utils.program import reword
+
+READABLE: Final = "W012"  # the system check for unencrypted traffic
+HOW_TO_ENCRYPT: Final = (
+    "Run `manage.py raft certificates` on each host. Then, one host at a time, change ws:// to wss:// in "
+    "RAFTLOG['MEMBERS'] and restart the node."
+)
+HOW_TO_SILENCE: Final = f"If the network is already encrypted, for example by WireGuard, silence raftlog.{READABLE}."
+
+# A step that is not a command: stop the `raft run` process with SIGTERM or, if that has no effect, SIGKILL.
+STOP: Final = "stop the node"
+
+
+class Condition(NamedTuple):
+    """A problem and its fix. Texts may use {node}, {address}, {detail} and {member}, a node that can act for all.
+
+    Steps have the form "host$ command" and are in order. If there are none, `advice` explains what to do or expect.
+    """
+
+    text: str
+    advice: str = ""
+    steps: tuple[str, ...] = ()
+    # Whether a voter with this condition still counts as up, meaning that it votes, stores the log and serves its host.
+    is_up: bool = False
+    # A regular expression that matches the node's own report of this problem, which becomes {detail}.
+    # Empty if the node does not report it.
+    reported_as: str = ""
+
+
+_ENDED: Final = "is not running: {detail}"
+_RAFT: Final = "python manage.py raft"
+_STOP: Final = f"{{node}}$ {STOP}"
+_RUN: Final = f"{{node}}$ {_RAFT} run"
+_ADOPT: Final = f"{{node}}$ {_RAFT} init --adopt"
+_ADD: Final = f"{{member}}$ {_RAFT} add {{node}} {{address}}"
+_REPLACE: Final = f"{{member}}$ {_RAFT} replace {{node}} {{address}}"
+_REPAIR_LOG: Final = f"{{node}}$ {_RAFT} repair --execute"
+_REPAIR_DATABASE: Final = f"{{node}}$ {_RAFT} repair --database"
+_REJOIN: Final = f"{{node}}$ {_RAFT} recover --rejoin"
+
+CONDITIONS: Final[dict[str, Condition]] = {
+    # Nodes that do not respond
+    "unreachable": Condition("cannot be reached: {detail}", "Its host responds, but no node does. Start it:", (_RUN,)),
+    "no_route": Condition(
+        "does not respond on the network ({detail}): its host is down, or cut off from this one",
+        "Check that the host is up, and the network and firewalls on both sides. Then see what it reports itself:",
+        (f"{{node}}$ {_RAFT} status",),
+    ),
+    "partitioned": Condition(
+        "is running, but cannot be reached from {detail}",
+        "Do not restart it. Check the network and firewalls between these hosts, and that the node listens on "
+        "{address} (BIND).",
+        is_up=True,
+    ),
+    "wrong_certificate": Condition(
+        "is running, but TLS fails between it and {detail}",
+        "Check that its certificate has not expired, is for its address and is signed by the authority in TLS_CA on "
+        "the other hosts, and that it trusts theirs. Use wss:// on all hosts, and `raft certificates` on all or none. "
+        "Then restart the node:",
+        (_STOP, _RUN),
+    ),
+    "hangs": Condition(
+        "accepts connections but does not respond: its process or disk is hung, or its host is overloaded",
+        "If this persists:",
+        (_STOP, _RUN),
+    ),
+    "wrong_secret": Condition(
+        "has a different secret from {detail}, so they reject each other",
+        'Give all hosts the same SECRET_KEY (or RAFTLOG["SECRET_KEYS"]), then restart the node:',
+        (_STOP, _RUN),
+    ),
+    "wrong_name": Condition(
+        "uses a different cluster name: {detail}",
+        'Give all hosts the same RAFTLOG["CLUSTER"], then restart the node:',
+        (_STOP, _RUN),
+    ),
+    "wrong_node": Condition(
+        "is not at its address; {detail} responds there instead",
+        'Set its address in RAFTLOG["MEMBERS"] on its own host, then restart the node:',
+        (_STOP, _RUN),
+    ),
+    # This host's node is not running, and has recorded the reason in its data directory (raft/log/data_directory.py).
+    "ended": Condition(_ENDED, "Fix the cause, then start the node:", (_RUN,)),
+    "address_in_use": Condition(_ENDED, "Stop the program that is listening there, then start the node:", (_RUN,)),
+    "wrong_directory": Condition(
+        _ENDED,
+        "Correct NODE_ID, CLUSTER or DATA_DIR in its settings, then start the node. (If the settings are right and the "
+        "data directory is wrong, `raft recover --rejoin` moves it aside after confirmation.)",
+        (_RUN,),
+    ),
+    "database_unusable": Condition(_ENDED, "Rebuild the database:", (_REPAIR_DATABASE, _RUN)),
+    "log_unusable": Condition(
+        _ENDED, "Truncate the log before the damage; the other nodes have the lost entries:", (_REPAIR_LOG, _RUN)
+    ),
+    "log_lost": Condition(_ENDED, "Rejoin the cluster with an empty database:", (_REJOIN, _RUN, _REPLACE)),
+    "only_log_lost": Condition(_ENDED, "Only the database is left. Create a new cluster from it:", (_ADOPT, _RUN)),
+    "not_adopted": Condition(
+        _ENDED,
+        "Create the cluster from this data, on one host only; the output says what to do on the others. (If another "
+        "host has already done so, join it with an empty database: `raft recover --rejoin`.)",
+        (_ADOPT, _RUN),
+    ),
+    "not_adopted_here": Condition(
+        _ENDED,
+        "{member} has already created the cluster. Join it with an empty database; you are asked to confirm the number "
+        "of rows that {member} does not have. (To create a new cluster from this host's rows instead, stop the other "
+        "nodes and run `raft init --adopt`.)",
+        (_REJOIN, _RUN, _ADD),
+    ),
+    "removed": Condition(_ENDED, "To add it again with an empty database:", (_REJOIN, _RUN, _ADD)),
+    # Nodes that are not members, or do not match the log's record of them
+    "waits_to_be_added": Condition("is waiting to be added to the cluster", steps=(_ADD,)),
+    "never_added": Condition(
+        "is in this host's RAFTLOG['MEMBERS'] but does not respond, and was either never added or removed",
+        "Start and add it, or remove it from MEMBERS:",
+        (_RUN, _ADD),
+    ),
+    "emptied": Condition(
+        "has a different data directory from the one it joined with, so it does not count toward the majority",
+        "If the old directory is gone, replace the member:",
+        (_REPLACE,),
+    ),
+    "other_cluster": Condition(
+        "belongs to another cluster (id {detail})",
+        "If this cluster was recovered or restored without it, rejoin with an empty database:",
+        (_STOP, _REJOIN, _RUN, _ADD),
+    ),
+    "runs_twice": Condition(
+        "is running twice, as {detail}: its host or data directory was copied",
+        "The other nodes reject the copy, but it must never run while the member is down, so move its data aside:",
+        (f"the copy of {{node}}$ {STOP}", f"the copy of {{node}}$ {_RAFT} recover --rejoin"),
+        is_up=True,
+    ),
+    "moved": Condition(
+        "is at {address}, but the log has {detail}", "The log is updated as soon as there is a leader.", is_up=True
+    ),
+    "older_code": Condition(
+        "does not know {detail}, which no host may propose until it does",
+        "Deploy the newer code on its host, then restart the node:",
+        (_STOP, _RUN),
+        is_up=True,
+    ),
+    "wrong_clock": Condition(
+        "has a clock that is {detail}",
+        "Log time is not affected, but timestamps that this host generates are. Enable NTP:",
+        ("{node}$ timedatectl set-ntp true",),
+        is_up=True,
+    ),
+    # Members that are out of contact with the leader
+    "silent": Condition(
+        "is not responding to the leader: {detail}", "Check the network between them, and whether either is overloaded."
+    ),
+    "cut_off": Condition("is not receiving messages from the leader, {member}", "Check the network between them."),
+    # Problems that a node reports itself. The first matching expression wins.
+    "disk_full": Condition(
+        "{detail}", "Free some disk space; the node resumes automatically.", reported_as=r"^the disk is full"
+    ),
+    "disk_stalled": Condition(
+        "{detail}", "Check the disk; the node resumes automatically.", reported_as=r"^the disk is not responding"
+    ),
+    "repairing": Condition("{detail}", "It will vote again once it has the lost entries.", reported_as=r"^repairing"),
+    "log_damaged": Condition("{detail}", steps=(_STOP, _REPAIR_LOG, _RUN), reported_as=r"^its log is damaged"),
+    "diverged_by_command": Condition(
+        "{detail}",
+        "Fix the command on all hosts first, then:",
+        (_STOP, f"{{node}}$ {_RAFT} repair --database --from-peers", _RUN),
+        reported_as=r"database has diverged.* the command ",
+    ),
+    "diverged": Condition("{detail}", steps=(_STOP, _REPAIR_DATABASE, _RUN), reported_as=r"database has diverged"),
+    "unknown_entry": Condition(
+        "{detail}",
+        "Deploy the newer code on its host, then restart the node:",
+        (_STOP, _RUN),
+        reported_as=r"\bentry \d+(:| is) .*(does not know|cannot apply)",
+    ),
+    "snapshot_needed": Condition("{detail}", "It fetches one automatically.", reported_as=r"a snapshot is needed$"),
+    "write_lock_held": Condition(
+        "{detail}",
+        "Resume that process, or terminate it:",
+        ("{node}$ kill -CONT {pid}",),
+        reported_as=r"kill -CONT (?P<pid>\d+)",
+    ),
+    "database_damaged": Condition(
+        "{detail}",
+        "Rebuild the database:",
+        (_STOP, _REPAIR_DATABASE, _RUN),
+        reported_as=r"^apply: .*(database disk image is malformed|file is not a database)",
+    ),
+    "apply_fails": Condition("{detail}", "It retries automatically.", reported_as=r"^apply: "),
+    "problem": Condition("{detail}", reported_as=""),
+    # PostgreSQL's primary
+    "primary_fails": Condition(
+        "is the primary, but {detail}",
+        "Fix its database server. Another host takes over by itself if a majority can commit on its server; "
+        "this shows why none can:",
+        (f"{{node}}$ {_RAFT} check",),
+        is_up=True,
+    ),
+    "cannot_commit": Condition(
+        "cannot commit on the primary, {detail}",
+        "Check the network between them, that server's pg_hba.conf, and this host's credentials:",
+        (f"{{node}}$ {_RAFT} check",),
+    ),
+    "cannot_be_primary": Condition(
+        "may not be the primary, because {detail}",
+        "It becomes eligible by itself once a majority can commit on its database server.",
+        is_up=True,
+    ),
+    # Warnings about nodes that are up
+    "warning": Condition("{detail}", is_up=True),
+    "behind": Condition("is {detail} entries behind", "It catches up automatically while it runs.", is_up=True),
+    "disk_nearly_full": Condition(
+        "has a disk that is over 95 % full", "Free some disk space, or compact the log sooner.", is_up=True
+    ),
+    # The cluster
+    "not_formed": Condition("The first election requires all initial members: start {detail} too."),
+    "no_majority": Condition(
+        "No majority: bring back {detail}.",
+        'If hosts have new addresses, update RAFTLOG["MEMBERS"] on each host and restart the nodes. '
+        "Only if {detail} will never come back, continue without them as a new cluster:",
+        (f"{{member}}$ {STOP}", f"{{member}}$ {_RAFT} recover --execute", f"{{member}}$ {_RAFT} run"),
+    ),
+    "all_diverged": Condition(
+        "Every database has diverged from the log, because something other than raftlog has written to them.",
+        "Stop every process that opens them with another ENGINE. Then create a new cluster from the host that was "
+        "written to; the output says what to do on the others:",
+        (f"{{member}}$ {STOP}", f"{{member}}$ {_RAFT} init --adopt", f"{{member}}$ {_RAFT} run"),
+    ),
+    "time_ahead": Condition(
+        "Log time is {detail} ahead of the members' clocks.",
+        "It runs at half speed until it is correct. To set it back immediately:",
+        (f"{{member}}$ {_RAFT} time --set-back",),
+        is_up=True,
+    ),
+    "mixed_releases": Condition(
+        "The hosts have different database releases: {detail}.",
+        "They may compute different values for generated columns and indexes. Install one release on all hosts, and "
+        "then check with `manage.py raft digest`.",
+        is_up=True,
+    ),
+    "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),
+    "readable": Condition(
+        "Traffic is not encrypted, so anyone on the network can read every row that is written: {detail}.",
+        f"{HOW_TO_ENCRYPT} {HOW_TO_SILENCE}",
+        is_up=True,
+    ),
+}
+
+
+def raft_step(node_id: str, arguments: str) -> dict[str, str]:
+    """Return a step in the format of describe_condition(), for use outside a condition."""
+    return {"on": node_id, "run": reword(f"{_RAFT} {arguments}")}
+
+
+def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str, Any]:
+    """Describe a condition in the format of `raft status --json`. `node_id` is "" for cluster-wide conditions."""
+    condition = CONDITIONS[name]
+    fields = {"node": node_id, "address": "", "member": node_id, "detail": ""} | fields
+    steps = []
+    for step in condition.steps:
+        on, _, run = step.format_map(fields).partition("$ ")
+        steps.append({"on": on, "run": reword(run)})
+    return {
+        "name": name,
+        "node_id": node_id,
+        "text": reword(condition.text.format_map(fields)),
+        "advice": reword(condition.advice.format_map(fields)),
+        "steps": steps,
+        "is_up": condition.is_up,
+    }
+
+
+def readable_on_the_wire(addresses: Iterable[str]) -> list[str]:
+    """Return the addresses that other hosts send unencrypted traffic to, or none if W012 is silenced."""
+    if f"raftlog.{READABLE}" in django_settings.SILENCED_SYSTEM_CHECKS:
+        return []
+    others = [address for address in addresses if address and not _is_on_this_host(address)]
+    return [address for address in others if address.startswith("ws://")] if len(others) > 1 else []
+
+
+def _is_on_this_host(address: str) -> bool:
+    host = parse_address(address)[1]
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,204 @@
+"""Works out from the members' status responses which of the conditions in conditions.py apply. Keeps no state."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
+from raftlog.operations.status.reach import SILENCE, cause_of, reason_of
+from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.raft.consensus.clocks import describe_clock_error, format_duration
+
+SILENT: Final = 2.0  # seconds without contact to the leader after which a member is not up, even if it responds to us
+FAR_BEHIND: Final = 1_000  # entries
+
+Found = dict[str, Any]  # as describe_condition() returns it
+Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
+
+
+def diagnose(report: ClusterReport, here: str) -> list[Found]:
+    """Return the conditions of each node, then those of the cluster. `here` is the ID of this host's node."""
+    rows = report.members
+    found = [condition for row in rows for condition in _of_node(row, report, here)]
+    for name in ("wrong_secret", "wrong_certificate"):
+        found = _whose_fault(name, found, report, here)
+    alive = ("wrong_secret", "wrong_certificate", "wrong_name", "hangs", "partitioned")
+    is_any_alive = any(condition["name"] in alive for condition in found)
+    # These nodes are running even though they do not respond, so recovering without them would split the cluster.
+    found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
+    found += _of_primary(report)
+    # Encryption matters only if there is no other trouble.
+    if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
+        found.append(describe_condition("readable", detail=", ".join(addresses)))
+    return found
+
+
+def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Found]:
+    node_id, leader_id = row.node_id, report.leader_id
+    able = [each.node_id for each in report.members if each.reachable and each.kind == "voter"]
+    others = [each for each in able if each != node_id]
+    fields = {"address": row.address, "member": leader_id or next(iter(others), node_id)}
+    for name, detail in _causes(row, report, fields["member"], here):
+        match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
+        yield describe_condition(name, node_id, **fields, detail=detail, **(match.groupdict() if match else {}))
+
+
+def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) -> Iterator[Cause]:
+    if row.last_end:
+        name, reason = row.last_end
+        yield name if name in CONDITIONS else "ended", reason
+    elif not row.reachable:
+        if row.kind == "waiting" and report.cluster_id:
+            yield "never_added", ""
+        elif not report.runs_in_clients:
+            yield _of_silence(row, report, member, here)
+    elif name := _why_unknown(row, report):
+        yield name, str(row.cluster_id)
+    else:
+        yield from _of_failed_links(row, report)
+        yield from _seen_by_others(row)
+        yield from _reported_by_itself(row, report.leader_id)
+
+
+def _seen_by_others(row: MemberReport) -> Iterator[Cause]:
+    """Conditions of a reachable node, as observed by the other members."""
+    if row.runs:
+        yield "runs_twice", " and ".join(row.runs)
+    if row.logged_address not in ("", row.address):
+        yield "moved", row.logged_address
+    if row.lacks:
+        yield "older_code", " and ".join(row.lacks)
+    if row.has_wrong_clock and row.clock_error is not None:
+        yield "wrong_clock", describe_clock_error(round(row.clock_error * 1e6))
+    if row.silent:
+        yield "silent", f"last contact {row.last_contact:.0f} s ago"
+
+
+def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Cause]:
+    """Conditions that follow from the problems, warnings and numbers in the node's own status."""
+    names = set()
+    for problem in row.problems or []:
+        if not problem.startswith("no leader"):
+            if (name := name_of(problem)) not in names:  # a node may report one problem in two ways
+                yield name, problem
+            names.add(name)
+        elif leader_id not in (None, row.node_id) and not (row.silent or row.runs):  # else that is the reason
+            yield "cut_off", ""
+    if row.server_failure:
+        yield "cannot_be_primary", row.server_failure
+    for warning in row.warnings or []:
+        yield "warning", warning
+    if (row.behind or 0) > FAR_BEHIND:
+        yield "behind", f"{row.behind:,}"
+    disk = row.disk or {}
+    if disk.get("free", 1) < disk.get("total", 0) / 20:
+        yield "disk_nearly_full", ""
+
+
+def _of_silence(row: MemberReport, report: ClusterReport, member: str, here: str) -> Cause:
+    """Derive the condition of an unresponsive node from the connection error, and from what other nodes find."""
+    name, reason = cause_of(row.error), reason_of(row.error)
+    errors = _errors_to(row, report)
+    if name in SILENCE and "" in errors.values():
+        return "partitioned", f"{' and '.join(sorted({here, *filter(errors.get, errors)}))} ({reason})"
+    details = {
+        "wrong_secret": member,
+        "wrong_name": reason.partition(" (close code")[0],
+        "wrong_node": reason.removeprefix("another node: "),
+        "wrong_certificate": f"{here} ({reason})",
+    }
+    return name, details.get(name, reason)
+
+
+def _errors_to(row: MemberReport, report: ClusterReport) -> dict[str, str]:
+    """Return the result of each other node's attempt to connect to this one (reach.py)."""
+    node_id = row.node_id
+    return {each.node_id: each.reaches[node_id] for each in report.members if node_id in each.reaches}
+
+
+def _of_failed_links(row: MemberReport, report: ClusterReport) -> Iterator[Cause]:
+    """Conditions of a node that responds to this host, but not to all the others."""
+    errors = {peer: error for peer, error in _errors_to(row, report).items() if error}
+    for name, causes in (("partitioned", SILENCE), ("wrong_certificate", ("wrong_certificate",))):
+        if peers := [peer for peer, error in errors.items() if cause_of(error) in causes]:
+            yield name, f"{' and '.join(peers)} ({errors[peers[0]]})"
+
+
+def _why_unknown(row: MemberReport, report: ClusterReport) -> str:
+    """Return why a reachable node is not the member recorded in the log, or "" if it is."""
+    if row.cluster_id and report.cluster_id not in (None, "", row.cluster_id):
+        return "other_cluster"
+    if row.kind == "waiting" and not row.cluster_id:
+        return "waits_to_be_added"
+    if row.logged_incarnation and row.incarnation not in ("", row.logged_incarnation):
+        return "emptied"
+    return ""
+
+
+def name_of(problem: str) -> str:
+    """The name of the condition for a problem that a node reports."""
+    names = (
+        name
+        for name, each in CONDITIONS.items()
+        if each.reported_as and re.search(each.reported_as, problem, re.DOTALL)
+    )
+    return next(names, "problem")
+
+
+def _whose_fault(name: str, found: list[Found], report: ClusterReport, here: str) -> list[Found]:
+    """Blame this host's secret or certificate if most other nodes reject it, or if some do and it finds no leader."""
+    silent = {row.node_id: row for row in report.members if not row.reachable}
+    refusing = [each["node_id"] for each in found if each["name"] == name and each["node_id"] in silent]
+    if not refusing or (report.leader_id is not None and len(refusing) <= len(report.members) // 2):
+        return found
+    reason = f" ({reason_of(silent[refusing[0]].error)})" if name == "wrong_certificate" else ""
+    own = describe_condition(name, here, detail=" and ".join(refusing) + reason)
+    return [own, *(condition for condition in found if condition["name"] != name)]
+
+
+def merge_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
+    """Report a diverged database once. If all have diverged, none can repair another, which is a single condition."""
+    diverged = {each["node_id"] for each in found if each["name"] in ("diverged", "diverged_by_command")}
+    voters = {row.node_id for row in report.members if row.kind in ("voter", "leaving")}
+    if len(voters) < 2 or not voters <= diverged:
+        return [each for each in found if each["name"] != "warning" or each["text"].partition(": ")[0] not in diverged]
+    condition = describe_condition("all_diverged", member=report.leader_id or min(voters))
+    return [condition, *(each for each in found if each["node_id"] not in diverged)]
+
+
+def _of_primary(report: ClusterReport) -> Iterator[Found]:
+    """Blame PostgreSQL's primary if no majority can commit on its server, and otherwise the hosts that cannot."""
+    if report.primary is None or report.leader_id is None:
+        return
+    primary = report.primary["node_id"]
+    failures = {row.node_id: row.commit_failure for row in report.members}
+    errors = {node_id: failure.text for node_id, failure in failures.items() if failure and failure.server == primary}
+    voters = [row.node_id for row in report.members if row.reachable and row.kind in ("voter", "leaving")]
+    if errors and len(set(voters) - set(errors)) <= report.voters // 2:
+        detail = f"{' and '.join(errors)} cannot commit on its server: {next(iter(errors.values()))}"
+        yield describe_condition("primary_fails", primary, detail=detail)
+        return
+    for node_id, error in errors.items():
+        yield describe_condition("cannot_commit", node_id, detail=f"{primary}: {error}")
+
+
+def _of_cluster(report: ClusterReport) -> Iterator[Found]:
+    if ahead := report.log_time_ahead:
+        yield describe_condition("time_ahead", member=report.leader_id, detail=format_duration(ahead))
+    releases = {row.node_id: row.database for row in report.members if row.database}
+    if len(set(releases.values())) > 1:
+        yield describe_condition("mixed_releases", detail=", ".join(map(" has ".join, sorted(releases.items()))))
+    if report.leader_id is not None or not report.voters:
+        return
+    voters = [row for row in report.members if row.kind in ("voter", "leaving", "")]
+    reachable = [row.node_id for row in voters if row.reachable]
+    lost = [row.node_id for row in voters if not row.reachable]
+    if reachable and not report.cluster_id:
+        if lost:
+            yield describe_condition("not_formed", detail=" and ".join(lost))
+    elif reachable and len(reachable) <= len(voters) // 2:
+        yield describe_condition("no_majority", member=reachable[0], detail=" and ".join(lost))
+    elif reachable:
+        yield describe_condition("election")

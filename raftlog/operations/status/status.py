@@ -1,0 +1,367 @@
+"""Collects every member's status into a single cluster report, for `raft status` and the admin."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, wait
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.backup.survivors import SurvivorError, read_directory
+from raftlog.operations.status.dates import dates_of
+from raftlog.operations.status.diagnosis import SILENT, diagnose, merge_diverged
+from raftlog.operations.status.reach import SILENCE, Errors, Probe, cause_of
+from raftlog.operations.status.report import (
+    UNKNOWN,
+    ClusterReport,
+    MemberReport,
+    MemberStatus,
+    NodeStatus,
+    SelfReported,
+)
+from raftlog.raft.consensus.configuration import configuration_as_data
+from raftlog.raft.log.data_directory import read_last_end
+from raftlog.raft.server.threads import in_background
+from raftlog.utils import clock
+from raftlog.utils.program import reword
+
+HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
+WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
+LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
+
+# (address of a member or None for the local node) -> its status. Raises RaftlogError, OSError.
+Ask = Callable[[str | None], NodeStatus]
+
+
+class StatusAnswer(NamedTuple):
+    """A member's status, or None and the error. `address` is where it was queried; "" means the local socket."""
+
+    status: NodeStatus | None
+    error: str
+    address: str = ""
+    # (condition name, reason) if this host's node exited on its own.
+    last_end: tuple[str, str] | None = None
+    reaches: Errors | None = None
+
+
+NOT_ASKED: Final = StatusAnswer(None, "was not asked")
+
+
+def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> ClusterReport:
+    """Query all members in parallel threads and return the report. Blocks; callable from any thread.
+
+    `timeout` is how many seconds `ask` waits for a connection, and again for a response. collect() takes little longer.
+    With `probe`, it then finds out which nodes can reach which (reach.py), which can take as long again.
+    """
+    here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + LOCAL_TIMEOUT
+    end = partial(_end, deadline)
+
+    def begin(node_id: str, address: str | None) -> Future[StatusAnswer]:
+        return in_background(f"asks-{node_id}", partial(_ask, ask, node_id, address))
+
+    asked = begin(here, None)
+    wait([asked], LOCAL_TIMEOUT)
+    own = asked.result().status if asked.done() else None
+    known = own if own and own.members else in_directory(settings)
+    answers = {here: asked.result()} if own else {}
+    # This host's member list may be stale, so a second round queries members that only the others know about.
+    for _ in range(2):
+        addresses = _addresses(settings, _newest(answers, known))
+        under_way = {
+            node_id: [begin(node_id, address) for address in each]
+            for node_id, each in addresses.items()
+            if node_id not in answers
+        }
+        answers |= {node_id: _best([end(question) for question in each]) for node_id, each in under_way.items()}
+    if end(asked).status is not None:
+        answers[here] = end(asked)
+    elif last_end := read_last_end(settings.data_dir):
+        owner = known.node_id or here  # the settings may belong to another host
+        silent = answers.get(owner, StatusAnswer(None, "", settings.address))
+        answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
+    if probe is not None:
+        found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
+        answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
+    return summarize(answers, here, _newest(answers, known), settings.members)
+
+
+def in_directory(settings: Settings) -> NodeStatus:
+    """Return the members recorded in this host's log as a node's status, which is empty if there are none."""
+    try:
+        survivor = read_directory(settings.data_dir)
+    except SurvivorError:
+        return NodeStatus()
+    configuration = survivor.configuration
+    members = {
+        node_id: MemberStatus(
+            address=each.address,
+            incarnation=each.incarnation,
+            priority=each.priority,
+            voter=configuration.is_voter(node_id),
+        )
+        for node_id, each in configuration.servers.items()
+    }
+    if not members:
+        return NodeStatus()
+    data = configuration_as_data(configuration)
+    return NodeStatus(
+        node_id=survivor.node_id, cluster_id=configuration.cluster_id, members=members, configuration=data
+    )
+
+
+def _addresses(settings: Settings, known: NodeStatus) -> dict[str, list[str]]:
+    """Return each member's possible addresses: where it was last found, then from the log, then from the settings."""
+    members = dict.fromkeys(settings.members, MemberStatus()) | known.members
+    hints = {node_id: [each.found_at, each.address, settings.members.get(node_id)] for node_id, each in members.items()}
+    return {node_id: list(dict.fromkeys(filter(None, each))) for node_id, each in hints.items()}
+
+
+def _end(deadline: float, question: Future[StatusAnswer]) -> StatusAnswer:
+    try:
+        return question.result(max(0.0, deadline - clock.monotonic()))
+    except TimeoutError:
+        return StatusAnswer(None, "no answer in time")
+
+
+def _best(answers: list[StatusAnswer]) -> StatusAnswer:
+    """Pick the best response from a member's several addresses: a status, or else an error that a process caused."""
+    return max(answers, key=lambda answer: (answer.status is not None, cause_of(answer.error) not in SILENCE))
+
+
+def _ask(ask: Ask, node_id: str, address: str | None) -> StatusAnswer:
+    try:
+        status = ask(address)
+    except (RaftlogError, OSError) as error:
+        text = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
+        return StatusAnswer(None, text, address or "")
+    if status.node_id not in ("", node_id):
+        return StatusAnswer(None, f"another node: {status.node_id}", address or "")
+    return StatusAnswer(replace(status, node_id=node_id), "", address or "")
+
+
+def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
+    """Return the leader with the highest term, because a deposed leader may not know yet that it was deposed."""
+    return max((status for status in statuses if status.role == "leader"), key=attrgetter("current_term"), default=None)
+
+
+def _newest(answers: dict[str, StatusAnswer], known: NodeStatus) -> NodeStatus:
+    """Return the most current member list: the leader's status, or else the one with the highest term, or `known`."""
+    statuses = [answer.status for answer in answers.values() if answer.status and answer.status.members]
+    return _leader(statuses) or max(statuses, key=attrgetter("current_term"), default=known)
+
+
+def _primary(statuses: Iterable[NodeStatus]) -> dict[str, Any] | None:
+    """Return the primary of the newest epoch that any of these nodes has applied. There is none on SQLite."""
+    primaries = [status.primary for status in statuses if status.primary]
+    return max(primaries, key=lambda primary: primary["epoch"], default=None)
+
+
+def summarize(
+    answers: dict[str, StatusAnswer], here: str, known: NodeStatus, first_members: Iterable[str]
+) -> ClusterReport:
+    """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply."""
+    statuses = {node_id: answer.status for node_id, answer in answers.items() if answer.status is not None}
+    leader = _leader(statuses.values())
+    newest = leader or _newest(answers, known)
+    members = newest.members or known.members or dict.fromkeys(first_members, MemberStatus(voter=True))
+    voters = [node_id for node_id, member in members.items() if member.voter]
+    # Include non-members that do not respond, if they are this host or are listed in the settings.
+    named = first_members if statuses else ()
+    others = [node_id for node_id, answer in answers.items() if answer.last_end or node_id in named]
+    rows = [
+        _row(node_id, answers.get(node_id, NOT_ASKED), members.get(node_id, MemberStatus()), newest, leader, statuses)
+        for node_id in dict.fromkeys([*members, *statuses, *others])
+    ]
+    report = ClusterReport(
+        here=here,
+        leader_id=leader.node_id if leader else None,
+        term=None if newest.role == UNKNOWN else newest.current_term,
+        cluster_id=newest.cluster_id if newest.node_id else None,
+        voters=len(voters),
+        runs_in_clients=voters == [here] and here not in statuses,
+        voters_answering=sum(node_id in statuses for node_id in voters),
+        commit_index=leader.commit_index if leader else None,
+        log_time_ahead=leader.log_time_ahead if leader else None,
+        write_lock=leader.write_lock if leader else None,
+        primary=_primary(statuses.values()),
+        configuration=newest.configuration or None,
+        members=rows,
+        feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
+        **dates_of(rows),
+    )
+    found = diagnose(report, here)
+    report.conditions = merge_diverged(found, report)
+    not_up = {condition["node_id"] for condition in found if not condition["is_up"]}
+    for row in rows:
+        row.up = row.reachable and row.node_id not in not_up
+    report.voters_up = sum(row.up for row in rows if row.node_id in voters)
+    report.majority = report.voters_up > len(voters) // 2
+    has_writer = leader is not None and not _failing_primary(report)
+    report.can_write = has_writer and report.voters_answering > len(voters) // 2
+    is_healthy = has_writer and report.majority
+    report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
+    report.health = health(report)
+    return report
+
+
+def _failing_primary(report: ClusterReport) -> str:
+    """Return the primary if no majority can commit on its server, or else ""."""
+    return next((str(each["node_id"]) for each in report.conditions if each["name"] == "primary_fails"), "")
+
+
+def _row(
+    node_id: str,
+    answer: StatusAnswer,
+    member: MemberStatus,
+    newest: NodeStatus,
+    leader: NodeStatus | None,
+    statuses: dict[str, NodeStatus],
+) -> MemberReport:
+    """One member's row of the report. `member` is its entry in `newest`, the status with the newest members."""
+    status, seen_by_leader = answer.status, member if leader else MemberStatus()
+    seen_by_others = [each.members.get(node_id, MemberStatus()) for other, each in statuses.items() if other != node_id]
+    # Prefer the address where it responded or was found, then the one in the log or, without a leader, its own claim.
+    found = answer.address or next((each.found_at for each in seen_by_others if each.found_at), "")
+    own = status.address if status and not (leader and member.address) else ""
+    row = MemberReport(
+        node_id=node_id,
+        address=found or own or member.address,
+        logged_address=member.address,
+        logged_incarnation=member.incarnation,
+        reachable=status is not None,
+        error=answer.error,
+        last_end=answer.last_end,
+        reaches=answer.reaches or {},
+        last_contact=seen_by_leader.last_contact,
+        silent=status is not None and (seen_by_leader.last_contact or 0) > SILENT,
+        round_trip=seen_by_leader.round_trip,
+        clock_error=seen_by_leader.clock_error,
+        has_wrong_clock=seen_by_leader.has_wrong_clock,
+        lag=seen_by_leader.lag,
+        kind=kind_of(node_id, newest.configuration),
+        priority=member.priority if member.address else None,
+        runs=next((each.runs for each in seen_by_others if each.runs), []),
+        lacks=member.lacks if member.voter else [],
+    )
+    if status is None:
+        return row
+    return replace(
+        row,
+        **{name: getattr(status, name) for name in SelfReported.__struct_fields__},
+        links={peer: each.connected for peer, each in status.members.items() if peer != node_id},
+        behind=max(0, leader.commit_index - status.last_applied) if leader else None,
+        backlog=max(0, status.commit_index - status.last_applied),
+        log_bytes=((status.snapshots or {}).get("compaction") or {}).get("log_bytes"),
+    )
+
+
+def milliseconds(seconds: float | None) -> str | None:
+    """Format a duration for display."""
+    return None if seconds is None else f"{seconds * 1e3:.3g} ms" if seconds < 1 else f"{seconds:.1f} s"
+
+
+def kind_of(node_id: str, configuration: dict[str, Any]) -> str:
+    """Return "voter", "learner", "joining" (becoming a voter), "leaving" or "waiting" (to be added).
+
+    Returns "" if there is no configuration.
+    """
+    if not configuration:
+        return ""
+    goal, voters = configuration.get("goal_voters", ()), configuration.get("voters", ())
+    if goal and node_id in goal and node_id not in voters:
+        return "joining"
+    if node_id in voters or node_id in configuration.get("outgoing", ()):
+        return "leaving" if goal and node_id not in goal else "voter"
+    return "learner" if node_id in configuration.get("learners", ()) else "waiting"
+
+
+def health(report: ClusterReport) -> str:
+    """Say in one sentence whether the cluster accepts writes and how many more failures it tolerates."""
+    voters, up = report.voters, report.voters_up
+    spare = up - (voters // 2 + 1)
+    if primary := _failing_primary(report):
+        return f"{up} of {voters} up, but no majority can commit on the primary, {primary}."
+    if not up and report.can_write:
+        return f"0 of {voters} up: fix the problems below."
+    if spare < 0 and report.can_write:
+        return f"{up} of {voters} up: writes still succeed, but fix the others before one more fails."
+    if report.runs_in_clients:
+        return "Nothing is replicated."
+    if not report.voters_answering:
+        return "No voter can be reached."
+    if report.cluster_id == "" and not report.leader_id:
+        return f"{up} of {voters} up: the cluster is not formed yet, which needs all of them."
+    if spare < 0:
+        more = "one more" if spare == -1 else f"{-spare} more"
+        return f"{up} of {voters} up: no majority, nothing can be written; bring {more} back."
+    if report.leader_id is None:
+        return f"{up} of {voters} up, and an election is in progress."
+    loss = "none may fail" if spare == 0 else "one more may fail" if spare == 1 else f"{spare} more may fail"
+    if voters == 1:
+        loss = "it is the only one: nothing is replicated"
+    return f"{up} of {voters} up; {loss}."
+
+
+def sentence(report: ClusterReport) -> str:
+    """One sentence that names the leader."""
+    if report.runs_in_clients:
+        return "No node process runs, and none is needed: each process that writes acts as the node."
+    if report.exit_code == UNREACHABLE:
+        return reword("No member answers: is `manage.py raft run` running anywhere?")
+    if report.leader_id is None:
+        return "No leader."
+    return f"{report.leader_id} leads in term {report.term}."
+
+
+def feature_sentence(report: ClusterReport) -> str:
+    """Give the cluster's feature version and the members that keep it from rising, or "" if it is unknown."""
+    if not (version := report.feature_version):
+        return ""
+    supported = {row.node_id: row.supported_feature_version or 0 for row in report.members if row.logged_address}
+    highest = max(supported.values(), default=0)
+    lacking = ", ".join(node_id for node_id, each in supported.items() if each < highest)
+    if highest <= version or not lacking:
+        return f"Feature version {version}."
+    return f"Feature version {version}. It rises to {highest} once these run the newer raftlog: {lacking}."
+
+
+def role_word(role: Any) -> str:
+    """Format a role for display."""
+    return str(role).replace("_", "-")
+
+
+def primary_sentence(report: ClusterReport) -> str:
+    """Name the member whose PostgreSQL server runs the transactions, or return "" if there is none."""
+    if not (primary := report.primary):
+        return ""
+    return f"{primary['node_id']} is the primary since entry {primary['epoch']}: {primary['address']}"
+
+
+def write_lock_sentence(report: ClusterReport) -> str:
+    """Name the holder of the write lock and those who wait, or return "" if there is none or it is unknown."""
+    write_lock = report.write_lock or {}
+    if not (holder := write_lock.get("holder")):
+        return ""
+    purpose = " for a schema change" if holder["schema_lock"] else ""
+    held = f"has held the write lock{purpose} for {holder['seconds']:.1f} s."
+    waiting = [f"{each['program']} (node {each['node']}, {each['seconds']:.1f} s)" for each in write_lock["waiting"]]
+    more = f" and {len(waiting) - WAITERS_SHOWN} more" if len(waiting) > WAITERS_SHOWN else ""
+    queue = f" Waiting: {', '.join(waiting[:WAITERS_SHOWN])}{more}." if waiting else ""
+    return f"{holder['program']} (node {holder['node']}) {held}{queue}"
+
+
+def snapshot_of(row: MemberReport) -> dict[str, Any] | None:
+    """Return {"text", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
+    snapshots = row.snapshots or {}
+    if pulling := snapshots.get("pulling"):
+        text = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()
+        return {"text": text, "percent": pulling.get("percent")}
+    if making := (snapshots.get("serving") or {}).get("making"):
+        done, total = making.get("bytes", 0), making.get("total", 0)
+        return {"text": "making a snapshot", "percent": round(100 * done / total, 1) if total else None}
+    return None

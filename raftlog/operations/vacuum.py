@@ -1,0 +1,51 @@
+"""Vacuums the databases of the members one after the other, so that the others keep serving meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.status.catching_up import CatchingUp, OnProgress
+from raftlog.operations.status.report import NodeStatus
+from raftlog.utils import clock
+
+POLL_INTERVAL: Final = 0.1  # seconds
+TIMEOUT: Final = 30.0  # seconds to wait for an answer, and for a node that does not catch up afterwards
+
+
+def vacuum_members(
+    settings: Settings, status: NodeStatus, node_ids: Iterable[str], on_progress: OnProgress
+) -> dict[str, dict[str, Any]]:
+    """Return "bytes_before", "bytes" and "error" for each of these members. `status` is that of any node.
+
+    The leader comes last, so that leadership moves only once.
+    """
+    results = {}
+    for node_id in sorted(node_ids, key=lambda node_id: node_id == status.leader_id):
+        member = status.members[node_id]
+        address = None if node_id == settings.node_id else member.found_at or member.address
+        results[node_id] = {"bytes_before": None, "bytes": None, "error": ""}
+        try:
+            results[node_id] |= _vacuum(settings, address, node_id, on_progress)
+        except (RaftlogError, OSError) as error:
+            results[node_id]["error"] = str(error)
+    return results
+
+
+def _vacuum(settings: Settings, address: str | None, node_id: str, on_progress: OnProgress) -> dict[str, Any]:
+    ask(settings, "vacuum", target=address, timeout=TIMEOUT)
+    while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state["is_over"]:
+        if state is None or (not state["total"] and any(text.startswith("apply:") for text in status.problems)):
+            return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}
+        on_progress(state["done"], state["total"], f"{node_id}: vacuuming")
+        clock.sleep(POLL_INTERVAL)
+    nodes, index = CatchingUp(on_progress), status.commit_index
+    nodes.note(node_id, status)
+    while nodes.behind(index) and clock.monotonic() < nodes.moved_at + TIMEOUT:
+        nodes.show(index)
+        clock.sleep(POLL_INTERVAL)
+        nodes.note(node_id, fetch_status(settings, address, TIMEOUT))
+    return {key: value for key, value in state.items() if key != "is_over"}

@@ -1,0 +1,80 @@
+"""Log time: the timestamp that a leader gives to entries, in microseconds since the epoch (rules: leases, log time).
+
+It follows the majority's time (clocks.py), so that no single clock can move it:
+
+- A new leader starts at the majority's time, or at the newest log time if that is later. Log time never decreases.
+- Within a term it advances with the monotonic clock and is steered towards the majority's time, running up to 10%
+  faster or 50% slower. Setting a clock therefore never makes sessions and locks expire all at once.
+- Log time may be far behind after a majority of wrong clocks were corrected. Only a new leader may jump forward, so the
+  leader transfers leadership (priority.py). A single voter has nobody to confirm the time, so it only steers.
+- If log time is far ahead, an operator can set it back with a special entry.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftlog.exceptions import NotProposed
+from raftlog.raft.consensus import clocks
+from raftlog.raft.consensus.entries import TIME_SET_BACK_PAYLOAD
+from raftlog.raft.consensus.quorum import majority_of
+from raftlog.raft.consensus.server_state import ServerState
+
+# Seconds of correction for each second. Forward, this makes locks expire earlier (contrib/locks/lease.py).
+MAX_STEERING: Final = 0.1
+MAX_BRAKING: Final = 0.5
+
+
+def next_log_time(state: ServerState, now: float) -> int:
+    """The log time for entries that this leader appends now, never below that of the last entry. Raises NotLeader."""
+    leadership = state.must_lead()
+    majority_time = clocks.majority_time(state, now)
+    if not leadership.log_time:
+        # The previous leader may have known it better: one clock of the voters that elected this server may be behind.
+        known_before = clocks.time_at(state.majority_offset, now)
+        leadership.log_time = max(majority_time, known_before)
+    else:
+        elapsed = int((now - leadership.log_time_at) * 1_000_000)
+        error = majority_time - (leadership.log_time + elapsed)
+        leadership.log_time += elapsed + max(-int(elapsed * MAX_BRAKING), min(int(elapsed * MAX_STEERING), error))
+    leadership.log_time = max(leadership.log_time, state.log.last_log_time)
+    leadership.log_time_at = now
+    return leadership.log_time
+
+
+def set_back(state: ServerState, now: float) -> int:
+    """As the leader, set log time back to the majority's time if it is far ahead, by an entry.
+
+    Returns by how many microseconds it went back; 0 if it is right. Raises NotLeader, NotProposed.
+    """
+    state.latest_now = now
+    leadership = state.must_lead()
+    right = set(state.configuration.voters) - leadership.wrong_clocks
+    if len(right) < majority_of(len(state.configuration.voters)):
+        raise NotProposed(
+            f"the clocks of {' and '.join(sorted(leadership.wrong_clocks))} disagree, so the correct log time is "
+            "unknown; set those clocks first"
+        )
+    ahead = ahead_by(state, now)
+    if ahead:
+        majority_time = clocks.majority_time(state, now)
+        state.append_own([TIME_SET_BACK_PAYLOAD], majority_time)
+        leadership.log_time, leadership.log_time_at = majority_time, now
+        clocks.record_majority_time(state, majority_time, now)
+    return ahead
+
+
+def ahead_by(state: ServerState, now: float) -> int:
+    """How far the newest entry's time is ahead of the majority's; 0 if it is not far, or on a follower."""
+    majority_time = clocks.majority_time(state, now) if state.leadership is not None else 0
+    ahead = state.log.last_log_time - majority_time
+    return ahead if majority_time and ahead > clocks.MAX_CLOCK_ERROR else 0
+
+
+def is_late(state: ServerState, now: float) -> bool:
+    """Whether log time is so far behind the majority's that only a new leader can correct it."""
+    leadership = state.leadership
+    if leadership is None or not leadership.log_time:
+        return False
+    log_time = leadership.log_time + int((now - leadership.log_time_at) * 1_000_000)
+    return clocks.time_at(state.majority_offset, now) - log_time > clocks.MAX_CLOCK_ERROR

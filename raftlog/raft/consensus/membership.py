@@ -1,0 +1,304 @@
+"""Cluster membership changes (paper §6; dissertation §4.2.1, §4.2.2, §4.3).
+
+A change has a goal, which is the final configuration. It takes up to three entries, each appended once the previous one
+is committed:
+
+    Cold ──> Cold + learners, with the goal ──> Cold,new (joint) ──> Cnew
+             future voters catch up             majorities of both
+
+The goal is stored in the entries, so a new leader resumes where the old one stopped. A change without new voters skips
+the first step, and a change that leaves the voters unchanged is a single entry.
+
+Invariants:
+- The leader appends no configuration until both an entry of its own term and the newest configuration are committed.
+  The first version of the dissertation's single-server changes was wrong because it lacked the first condition.
+- A learner counts towards no quorum until it has caught up, so adding a server never costs the cluster its majority.
+- A leader that is losing its vote transfers leadership before Cnew, so that one of the new voters appends Cnew.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+import msgspec
+
+from raftlog.exceptions import ConfigurationChangeRefused
+from raftlog.raft.consensus import read_leases, roles
+from raftlog.raft.consensus.configuration import Configuration, encode_configuration
+from raftlog.raft.consensus.entries import EntryId
+from raftlog.raft.consensus.events import ChangeAbandoned, MemberLeft, MemberMoved
+from raftlog.raft.consensus.priority import best_successor
+from raftlog.raft.consensus.progress import Progress
+from raftlog.raft.consensus.server_state import Leadership, ServerState
+from raftlog.raft.consensus.timeout_now import transfer_leadership
+from raftlog.raft.consensus.timing import hears_leader
+
+
+def change_configuration(state: ServerState, target: Configuration, based_on: int, now: float) -> EntryId:
+    """As the leader, start changing the members to those of `target`. Returns the ID of the change's first entry.
+
+    Args:
+        target: A configuration of this cluster that is not joint and has no goal. New servers need an incarnation.
+        based_on: The index of the configuration from which `target` was derived (compare-and-set).
+
+    Raises:
+        NotLeader, ConfigurationChangeRefused, InvalidEntry.
+    """
+    state.latest_now = now
+    if reason := _refusal(state, target, based_on, state.must_lead()):
+        raise ConfigurationChangeRefused(reason)
+    target.check()
+    current = state.configuration
+    joining = set(target.voters) - set(current.voters)
+    if joining:
+        return _append(state, _with_learners(current, target), now)
+    if set(target.voters) == set(current.voters):
+        return _append(state, target, now)
+    return _append(state, _joint(current, target), now)
+
+
+def _refusal(state: ServerState, target: Configuration, based_on: int, leadership: Leadership) -> str:
+    current = state.configuration
+    if based_on != state.configuration_index:
+        return (
+            f"it is based on the configuration at index {based_on}, but the one at {state.configuration_index} is in "
+            "force: check the members again"
+        )
+    if leadership.transfer_to:
+        return f"leadership is being transferred to {leadership.transfer_to}: try again in a moment"
+    if not can_append(state):
+        return "the configuration in force, or the leader's first entry, is not committed yet: try again in a moment"
+    if current.is_joint or current.goal_voters:
+        voters = ", ".join(current.goal_voters or current.voters)
+        return f"another change is under way, to the voters {voters}: wait, or run `manage.py raft members --abandon`"
+    if target.is_joint or target.goal_voters or not target.voters:
+        return "its target must name voters, and neither outgoing voters nor a goal"
+    if target.cluster_id != current.cluster_id:
+        return f"its target is of cluster {target.cluster_id!r}, this is {current.cluster_id}: ask a node of that one"
+    return _refusal_of_servers(current, target)
+
+
+def _refusal_of_servers(current: Configuration, target: Configuration) -> str:
+    for node_id, server in sorted(target.servers.items()):
+        known = current.servers.get(node_id)
+        if not server.incarnation:
+            return f"the incarnation of {node_id} is unknown: start that node and try again"
+        if known is not None and known.incarnation != server.incarnation and current.is_voter(node_id):
+            return (
+                f"{node_id} votes as incarnation {known.incarnation} and is to be {server.incarnation}: "
+                "remove it first, then add it"
+            )
+    return ""
+
+
+def can_append(state: ServerState) -> bool:
+    """Whether another configuration entry may follow: the newest one and an entry of this term are committed.
+
+    The dissertation's single-server changes had a bug (raft-dev, 10 July 2015): they lacked the second condition.
+    """
+    leadership = state.leadership
+    return leadership is not None and state.commit_index >= max(state.configuration_index, leadership.first_own_index)
+
+
+def _with_learners(current: Configuration, target: Configuration) -> Configuration:
+    """Cold plus every server of the target, with the future voters as learners."""
+    step = current.with_members(current.servers | target.servers, current.voters)
+    members, newcomers = tuple(sorted(target.servers)), tuple(sorted(set(target.voters) - set(current.servers)))
+    return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=members, newcomers=newcomers)
+
+
+def _joint(current: Configuration, target: Configuration) -> Configuration:
+    """Cold,new (§6). Servers that leave stay in it until Cnew."""
+    step = current.with_members(current.servers | target.servers, target.voters, outgoing=current.voters)
+    return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=tuple(sorted(target.servers)))
+
+
+def _append(state: ServerState, configuration: Configuration, now: float) -> EntryId:
+    configuration.check()
+    index = state.append_own([encode_configuration(configuration)])
+    roles.refresh_configuration(state, now)
+    read_leases.release(state)
+    return EntryId(index, state.current_term)
+
+
+# The leader's next step
+
+
+def advance(state: ServerState, now: float) -> None:
+    """Take the next step of the membership change in progress, if it is due."""
+    if not _may_advance(state):
+        return
+    configuration = state.configuration
+    servers = {node_id: configuration.servers[node_id] for node_id in configuration.goal_members}
+    goal = configuration.with_members(servers, configuration.goal_voters)  # Cnew
+    if not configuration.is_joint:
+        _promote_or_abandon(state, goal, now)
+    elif state.node_id in configuration.voters:
+        _append(state, goal, now)
+    elif best := best_successor(state, now, configuration.voters):  # else the next answer of a voter tries again
+        transfer_leadership(state, best, now)
+
+
+def _may_advance(state: ServerState) -> bool:
+    """Whether a change is in progress and its next step is not blocked by an uncommitted entry or a transfer."""
+    return bool(state.configuration.goal_voters) and can_append(state) and not state.as_leader.transfer_to
+
+
+def _promote_or_abandon(state: ServerState, goal: Configuration, now: float) -> None:
+    joining = [node_id for node_id in goal.voters if not state.configuration.is_voter(node_id)]
+    caught_up = [_is_caught_up(state, state.progress[peer], now) for peer in joining]
+    if all(caught_up):
+        _append(state, _joint(state.configuration, goal), now)
+        return
+    for peer in joining:
+        progress = state.progress[peer]
+        if now >= progress.moved_at + state.settings.catch_up_timeout:
+            reason = (
+                f"{peer} made no progress for {state.settings.catch_up_timeout:g} s "
+                f"(it has the log up to {progress.match_index} of {state.log.last_index})"
+            )
+            _abandon(state, reason, now)
+            return
+
+
+def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
+    """Whether a learner may become a voter, by the rounds of dissertation §4.2.1.
+
+    "Replication of entries to the new server is split into rounds". It may "if the last round lasts less than an
+    election timeout".
+    """
+    if progress.recovery_id:
+        return False
+    if progress.match_index >= progress.catch_up_index:  # a round has ended, or none has begun
+        if progress.catch_up_index:
+            progress.is_caught_up = now - progress.catch_up_began_at <= state.settings.election_timeout
+        progress.catch_up_index, progress.catch_up_began_at = state.log.last_index, now
+    return progress.is_caught_up
+
+
+def abandon_change(state: ServerState, now: float) -> None:
+    """Abandon a change whose new voters are still learners. Raises NotLeader or ConfigurationChangeRefused."""
+    state.latest_now = now
+    state.must_lead()
+    if not state.configuration.goal_voters:
+        raise ConfigurationChangeRefused("no change is under way, so there is nothing to abandon")
+    if state.configuration.is_joint:
+        raise ConfigurationChangeRefused(
+            "its joint configuration is in the log: it will be completed. Wait for that, then change the members back"
+        )
+    if not can_append(state):
+        raise ConfigurationChangeRefused("its first step is not committed yet: try again")
+    _abandon(state, "requested by an operator", now)
+
+
+def _abandon(state: ServerState, reason: str, now: float) -> None:
+    """Return to the current voters. Servers that joined for this change leave, and earlier members stay."""
+    current = state.configuration
+    joining = set(current.goal_voters) - set(current.voters)
+    servers = {node_id: server for node_id, server in current.servers.items() if node_id not in current.newcomers}
+    state.events.append(ChangeAbandoned(state.current_term, tuple(sorted(joining)), reason))
+    _append(state, current.with_members(servers, current.voters), now)
+
+
+def change_deadline(state: ServerState) -> float:
+    """When the leader abandons a change unless a server makes progress, or inf if it is not waiting for one."""
+    configuration = state.configuration
+    if configuration.is_joint or not _may_advance(state):
+        return inf  # advance() comes with answers, and with the tick that gives a transfer up
+    joining = set(configuration.goal_voters) - set(configuration.voters)
+    moved_at = min((state.progress[peer].moved_at for peer in joining), default=inf)
+    return moved_at + state.settings.catch_up_timeout
+
+
+# Servers that move
+
+
+def note_address(state: ServerState, node_id: str, address: str) -> None:
+    """Record that a member was reached at `address` and reports it as its own. The leader writes it to the log.
+
+    This server remembers the address until the configuration has either that address or a newer one.
+    """
+    server = state.configuration.servers.get(node_id)
+    if server is not None and server.address != address:
+        state.moved[node_id] = (server.address, address)
+
+
+def _write_addresses(state: ServerState, now: float) -> None:
+    """Write new addresses into the log. An address decides nothing about votes, so one entry is enough."""
+    leadership, current = state.leadership, state.configuration
+    if leadership is None or leadership.transfer_to or not can_append(state):
+        return
+    servers = dict(current.servers)
+    for node_id, (before, address) in state.moved.items():
+        server = servers.get(node_id)
+        if server is not None and server.address == before:
+            servers[node_id] = msgspec.structs.replace(server, address=address)
+            state.events.append(MemberMoved(state.current_term, node_id, address))
+    state.moved.clear()
+    if servers != current.servers:
+        _append(state, current.with_members(servers, current.voters), now)
+
+
+# Servers that leave
+
+
+def after_response(state: ServerState, peer: str, now: float) -> None:
+    """After a follower's response, advance a membership change or stop replicating to a removed server."""
+    if peer not in state.configuration.servers:
+        drop_removed_peer(state, peer, now)
+    if state.configuration.goal_voters:
+        advance(state, now)
+    elif state.moved:
+        _write_addresses(state, now)
+
+
+def drop_removed_peer(state: ServerState, peer: str, now: float) -> bool:
+    """Stop replicating to the removed `peer` once it knows of its removal or time runs out. Returns whether it did."""
+    leadership, progress = state.as_leader, state.progress[peer]
+    knows = min(progress.match_index, progress.sent_commit) >= state.configuration_index
+    if not knows and now < leadership.leaving_until:
+        return False
+    del leadership.leaving[peer], state.progress[peer]
+    state.events.append(MemberLeft(state.current_term, peer))
+    return True
+
+
+def last_index_for(state: ServerState, peer: str) -> int:
+    """The last entry that may be sent to `peer`. A server that loses its vote gets that entry once it is committed.
+
+    With an uncommitted Cnew in its log, it would neither stand for election nor vote for a server without Cnew. If the
+    other servers with Cnew were then lost, such servers might make up a majority of Cold, and the cluster needs a
+    majority of Cold to proceed from Cold,new.
+    """
+    if state.configuration_index <= state.commit_index or state.configuration.is_voter(peer):
+        return state.log.last_index
+    return state.configuration_index - 1
+
+
+def knows(state: ServerState, node_id: str, now: float) -> bool:
+    """Whether this server accepts messages from `node_id`, which has proved that it belongs to this cluster.
+
+    1. An empty first member accepts them only from the other first members, as long as it cannot be in a cluster's log.
+       If it has a term, it may have voted for a leader that formed a cluster, and if its directory was repaired, it may
+       have been in one. In both cases a later member may be the leader by now.
+    2. A member that hears from its leader, and a removed server, accept them from every server in any configuration in
+       their log. This is how a removed server learns of its removal.
+    3. All others accept them from anyone, because the leader may have joined in a configuration that is not here yet.
+       Dissertation §4.1: "a server accepts AppendEntries requests from a leader that is not part of the server's latest
+       configuration".
+    """
+    has_promised = state.current_term or state.recovery_id
+    if state.log.is_empty and state.first_members is not None and not has_promised:
+        return node_id in state.first_members.servers
+    is_known = any(node_id in configuration.servers for _, configuration in state.log.configurations)
+    # If earlier configurations were compacted, any server of this cluster may have been in one.
+    if is_known or node_id == state.leader_id or state.log.base.configuration_index > 1:
+        return True
+    server = state.configuration.servers.get(state.node_id)
+    is_in_contact = server is not None and server.incarnation == state.incarnation and hears_leader(state, now)
+    return not (is_in_contact or state.is_removed)
+
+
+def sends_to(state: ServerState, node_id: str) -> bool:
+    """Whether this server has, or may soon have, a message for `node_id`."""
+    return node_id in state.configuration.servers or node_id in state.progress

@@ -1,0 +1,59 @@
+"""Keeps the followers' databases behind that of a leader that is PostgreSQL's primary (rule: primary first).
+
+Transactions run on the primary's server, and must see whatever any host has seen. A leader that is the primary
+therefore sends an *apply limit* with its commit index: the last entry that its own database shows. Followers commit as
+usual, but apply nothing beyond the limit. The leader also states its epoch, once its database shows every entry that a
+host may have applied without a limit.
+"""
+
+from __future__ import annotations
+
+from raftlog.raft.consensus.server_state import ServerState
+
+# Any server
+
+
+def note_visible(state: ServerState, index: int, epoch: int) -> None:
+    """The database shows the rows up to `index`. As of that entry, this server is the primary of `epoch`, or 0."""
+    if state.leadership is not None and epoch != state.primary_epoch:
+        state.leadership.unlimited_index = state.commit_index
+    state.primary_epoch, state.noted_visible_index = epoch, index
+
+
+def leader_epoch(state: ServerState) -> int:
+    """The epoch in which the leader is the primary and has everything that any host has seen or acknowledged, or 0.
+
+    Once a leader has stated an epoch, that stays true while it leads and the epoch's gate is open.
+    """
+    leadership = state.leadership
+    if leadership is None:
+        return state.stated_epoch
+    has_everything = state.visible_index >= max(leadership.first_own_index, leadership.unlimited_index)
+    return state.primary_epoch if has_everything else 0
+
+
+def applicable_index(state: ServerState) -> int:
+    """The last entry that this server may apply, once it is durable here."""
+    return min(state.commit_index, state.apply_limit or state.commit_index)
+
+
+def learn_limit(state: ServerState, limit: int, commit_index: int) -> None:
+    """A leader has committed the entries up to `commit_index`, and has set this apply limit, or none if it is 0.
+
+    Messages may overtake each other, so one without a limit releases only the entries that it commits.
+    """
+    if limit or state.apply_limit:
+        state.apply_limit = max(state.apply_limit, limit or commit_index)
+
+
+# The leader
+
+
+def limit_for_followers(state: ServerState) -> int:
+    """The apply limit to send, or 0 if there is none."""
+    return state.visible_index if state.primary_epoch else 0
+
+
+def released_index(state: ServerState) -> int:
+    """The last entry that followers may apply."""
+    return limit_for_followers(state) or state.commit_index

@@ -1,0 +1,153 @@
+"""Choose the preferred leader, based on priorities and eligibility (dissertation §3.10, §6.2).
+
+A leader transfers leadership on its own in three cases:
+
+- Its host reports that it is ineligible, because its disk is full or stalled. It transfers to the best voter at once.
+- Its clock is wrong (clocks.py) or log time is far behind (log_time.py). It transfers at once to the best voter with a
+  correct clock.
+- A voter with a higher priority has been ready for `stabilization_period` seconds. It transfers to that voter.
+
+Priorities and clocks play no part in voting, so they can cost the cluster time but never an entry.
+
+Invariants:
+- Leadership never cycles, because priority only moves it upwards. Each failed attempt doubles the stabilization period.
+- Priority moves leadership only while membership is not changing, and only to a server that is ready: it reports that
+  it may lead, has a correct clock, has responded within an election timeout, and has applied the entries that this log
+  held one election timeout ago.
+- Writes wait during a transfer, so a failed clock-related transfer is also followed by the stabilization period.
+- Other servers wait a little longer than the preferred one before campaigning (timing.py), in case it is down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from math import inf
+
+from raftlog.raft.consensus.clocks import describe_clock_error
+from raftlog.raft.consensus.log_time import is_late
+from raftlog.raft.consensus.progress import Progress, ProgressState
+from raftlog.raft.consensus.server_state import ServerState
+from raftlog.raft.consensus.timeout_now import give_up_transfer, transfer_leadership
+
+MAX_STABILIZATION_DOUBLINGS = 6
+
+
+def set_ineligible(state: ServerState, reason: str, now: float, *, takes_entries: bool = False) -> None:
+    """Record why this server is ineligible to lead, or "" if it is eligible again.
+
+    A leader transfers leadership as soon as another server can take over. In the meantime it accepts no proposals
+    unless `takes_entries` is set. An ineligible server still votes.
+    """
+    state.latest_now = now
+    has_changed = bool(reason) != bool(state.ineligible)
+    state.ineligible = reason
+    state.ineligible_takes_entries = takes_entries
+    if state.leadership is None or not has_changed:
+        return
+    state.leadership.next_check_at = now if reason else now + state.settings.stabilization_period
+
+
+# The leader
+
+
+def handover_deadline(state: ServerState) -> float:
+    """When a leader needs a tick() to start or abandon a transfer, or inf if no other server should lead."""
+    leadership = state.leadership
+    if leadership is None:
+        return inf
+    if leadership.transfer_to:
+        return leadership.transfer_deadline
+    configuration = state.configuration
+    others = [configuration.servers[peer].priority for peer in configuration.voters if peer != state.node_id]
+    is_due = state.ineligible or _why_untimely(state, state.latest_now)
+    if others and (is_due or max(others) > configuration.priority_of(state.node_id)):
+        return leadership.next_check_at
+    return inf
+
+
+def hand_over_if_due(state: ServerState, now: float) -> None:
+    """Start a transfer if this leader is ineligible or another server is preferred."""
+    leadership = state.as_leader
+    give_up_transfer(state, now)
+    if leadership.transfer_to or now < handover_deadline(state):
+        return
+    if state.ineligible:
+        leadership.next_check_at = now + state.settings.heartbeat_interval
+        if to := best_successor(state, now):
+            transfer_leadership(state, to, now, state.ineligible)
+        return
+    to, reason = "", _why_untimely(state, now)
+    if reason:
+        to = best_successor(state, now, leadership.clocks.keys() - leadership.wrong_clocks)
+    is_for_priority = not to
+    if is_for_priority:
+        to, priority_of = _better_leader(state, now), state.configuration.priority_of
+        reason = f"its priority is {priority_of(to)}, that of {state.node_id} {priority_of(state.node_id)}"
+    leadership.next_check_at = now + state.settings.election_timeout
+    leadership.checked_index = state.log.last_index
+    if to:
+        doublings = min(state.progress[to].transfers_given_up, MAX_STABILIZATION_DOUBLINGS)
+        leadership.next_check_at = now + state.settings.stabilization_period * (1 << doublings)
+        transfer_leadership(state, to, now, reason, for_priority=is_for_priority)
+
+
+def _why_untimely(state: ServerState, now: float) -> str:
+    """Why another server should lead because of clocks or log time; "" if it need not."""
+    leadership = state.as_leader
+    if state.node_id in leadership.wrong_clocks:
+        return f"its own clock is {describe_clock_error(leadership.clock_errors[state.node_id])}"
+    return "log time is far behind the majority's, which a new leader will correct" if is_late(state, now) else ""
+
+
+def _better_leader(state: ServerState, now: float) -> str:
+    """The ready voter of the highest priority above this leader's; "" if there is none."""
+    if state.configuration.goal_voters or state.configuration_index > state.commit_index:
+        return ""
+    priority_of = state.configuration.priority_of
+    own = priority_of(state.node_id)
+    leadership = state.as_leader
+    ready = []
+    for peer in state.configuration.voters:
+        progress = state.progress.get(peer)
+        if progress is None or priority_of(peer) <= own:
+            continue
+        if peer in leadership.wrong_clocks or not _is_ready(state, progress, now):
+            progress.ready_since = now
+        elif now - progress.ready_since >= state.settings.stabilization_period:
+            ready.append(peer)
+    return max(ready, key=lambda peer: (priority_of(peer), state.progress[peer].match_index), default="")
+
+
+def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
+    """Whether the follower is able to lead, and has applied the entries that this log held at the last check."""
+    leadership = state.as_leader
+    return (
+        _is_able(state, progress, now)
+        and progress.match_index >= leadership.checked_index
+        and progress.applied_index >= min(leadership.checked_index, state.last_applied)
+    )
+
+
+def best_successor(state: ServerState, now: float, among: Collection[str] | None = None) -> str:
+    """Return the best voter in `among` (default: all) to take over leadership, or "" if none can.
+
+    A successor must be responsive and eligible. Candidates are ranked by fewest failed transfers, then by having every
+    committed entry, a correct clock, the highest priority and the longest log.
+    """
+    peers = set(state.configuration.voters) & state.progress.keys()
+    if among is not None:
+        peers &= set(among)
+
+    def rank(peer: str) -> tuple[int, bool, bool, int, int, str]:
+        progress = state.progress[peer]
+        has_committed = progress.match_index >= state.commit_index
+        priority = state.configuration.priority_of(peer)
+        has_right_clock = peer not in state.as_leader.wrong_clocks
+        return -progress.transfers_given_up, has_committed, has_right_clock, priority, progress.match_index, peer
+
+    return max((peer for peer in peers if _is_able(state, state.progress[peer], now)), key=rank, default="")
+
+
+def _is_able(state: ServerState, progress: Progress, now: float) -> bool:
+    answers = progress.acked_round > 0 and now - progress.acked_at < state.settings.election_timeout
+    return answers and progress.may_lead and progress.state is not ProgressState.SNAPSHOT

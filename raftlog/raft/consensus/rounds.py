@@ -1,0 +1,54 @@
+"""Heartbeat rounds, which confirm that a leader still leads (check-quorum and ReadIndex: dissertation §6.2, §6.4).
+
+A leader numbers its heartbeat rounds within each term. Every message to a follower carries the newest round number, and
+the response echoes it. A round that a majority acknowledged proves that this server was the leader when it began.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from raftlog.raft.consensus.progress import Progress
+from raftlog.raft.consensus.quorum import majority_value
+from raftlog.raft.consensus.server_state import ServerState
+
+
+def begin_round(state: ServerState, now: float) -> None:
+    """Messages that are sent from here on prove leadership at `now`."""
+    leadership = state.as_leader
+    leadership.round += 1
+    leadership.round_began_at = now
+    leadership.rounds[leadership.round] = now
+    # Responses to very old rounds prove nothing. Prune them here, because a single voter gets no responses that would.
+    rounds, long_ago = leadership.rounds, now - 2 * state.settings.election_timeout
+    while (oldest := next(iter(rounds))) < leadership.round and rounds[oldest] < long_ago:
+        del rounds[oldest]
+
+
+def count_acknowledged_round(state: ServerState, progress: Progress, round_: int) -> None:
+    """A follower answered round `round_`, which is newer than its last one."""
+    rounds = state.as_leader.rounds
+    progress.acked_round = round_
+    progress.acked_at = max(progress.acked_at, rounds.get(round_, progress.acked_at))
+    recount_quorum(state)
+
+
+def recount_quorum(state: ServerState) -> None:
+    """Recompute the latest time at which a majority is known to have followed this leader."""
+    times = {other: each.acked_at for other, each in state.progress.items() if not each.recovery_id}
+    times[state.node_id] = inf
+    state.as_leader.quorum_acked_at = majority_value(state.configuration, times, -inf)
+
+
+def quorum_round(state: ServerState) -> int:
+    """The newest round that a majority answered."""
+    rounds = {peer: each.acked_round for peer, each in state.progress.items() if not each.recovery_id}
+    rounds[state.node_id] = state.as_leader.round
+    return majority_value(state.configuration, rounds, 0)
+
+
+def forget_rounds_before(state: ServerState, round_: int) -> None:
+    """A majority answered `round_`: older rounds say nothing new."""
+    rounds = state.as_leader.rounds
+    while rounds and (oldest := next(iter(rounds))) < round_:
+        del rounds[oldest]

@@ -1,0 +1,110 @@
+"""Deadlines for elections, and for a leader that is suspected to be lost (paper §5.2; dissertation §4.2.3)."""
+
+from __future__ import annotations
+
+from math import inf
+
+from raftlog.raft.consensus.leases import hold_votes, holds_votes
+from raftlog.raft.consensus.server_state import ServerState
+from raftlog.raft.consensus.state import Role
+
+
+def may_campaign(state: ServerState) -> bool:
+    """Whether this server may stand for election.
+
+    It must be a voter, in the incarnation that the configuration records, and its log must be able to bring its
+    database up to date. With an empty log only a first member of a new cluster may (rule: first election).
+    """
+    if state.is_removed or state.has_stopped_serving or state.recovery_id or state.lacks_database:
+        return False
+    if not state.log.last_index:
+        return state.first_members is not None and state.node_id in state.first_members.voters
+    configuration = state.configuration
+    return (
+        configuration.is_voter(state.node_id) and configuration.servers[state.node_id].incarnation == state.incarnation
+    )
+
+
+def may_lead(state: ServerState) -> bool:
+    """Whether this server should lead, as it tells its leader (priority.py)."""
+    return not state.ineligible and may_campaign(state)
+
+
+def steps_back(state: ServerState) -> int:
+    """The number of voters that should go first in an election: those of higher priority, except the lost leader.
+
+    If this server is ineligible to lead, all other voters should go first.
+    """
+    if state.ineligible:
+        return max(len(state.configuration.voters) - 1, 0)
+    servers, own = state.configuration.servers, state.configuration.priority_of(state.node_id)
+    return sum([servers[peer].priority > own for peer in state.configuration.voters if peer != state.leader_id])
+
+
+def short_wait(state: ServerState) -> float:
+    """Random seconds until a pre-vote, once the leader is known to be lost."""
+    return state.settings.suspicion_jitter * (state.rng.random() + steps_back(state))
+
+
+def recheck_candidature(state: ServerState, now: float) -> None:
+    """Something that decides whether this server may stand for election has changed."""
+    if state.role is not Role.LEADER and may_campaign(state) != (state.election_deadline < inf):
+        reset_election_deadline(state, now)
+
+
+def reset_election_deadline(state: ServerState, now: float) -> None:
+    """§5.2: "Raft uses randomized election timeouts to ensure that split votes are rare".
+
+    For each voter that should go first, this server waits for a quarter of an election timeout longer.
+    """
+    if state.role is Role.LEADER or not may_campaign(state):
+        state.election_deadline = inf
+        return
+    timeout = state.settings.election_timeout
+    state.election_deadline = now + timeout + timeout * state.rng.random() + timeout / 4 * steps_back(state)
+
+
+def retry_election_soon(state: ServerState, now: float) -> None:
+    """A vote was refused, so there is a rival. Try again soon, at a random time.
+
+    If the rival wins, this server will hear from it. If the votes were split, there is no need to wait for an election
+    timeout: a pre-vote does no harm.
+    """
+    if may_campaign(state):
+        soon = now + state.settings.heartbeat_interval * state.rng.random()
+        state.election_deadline = min(state.election_deadline, soon)
+
+
+def hear_leader(state: ServerState, at: float) -> None:
+    """A message of the current leader arrived at `at`: the election deadline counts from there."""
+    if at <= state.last_heard_at:
+        return
+    state.last_heard_at = at
+    hold_votes(state, at)
+    grace_ends = state.suspected_at + state.settings.heartbeat_interval / 2
+    if at < grace_ends:
+        # This message is probably left over from the lost connection. If the leader lives, another one will come soon.
+        if may_campaign(state):
+            soon = grace_ends + state.settings.suspicion_jitter * state.rng.random()
+            state.election_deadline = min(state.election_deadline, soon)
+        return
+    state.suspected_at = -inf
+    reset_election_deadline(state, at)
+
+
+def suspect_leader(state: ServerState, now: float) -> None:
+    """The connection to the leader was lost: ask for a pre-vote soon.
+
+    That is safe because pre-vote changes nothing while a majority still hears the leader (dissertation §9.6).
+    """
+    state.suspected_at = now
+    if may_campaign(state):
+        state.election_deadline = min(state.election_deadline, now + short_wait(state))
+
+
+def hears_leader(state: ServerState, now: float) -> bool:
+    """Whether this server refuses votes because it hears a live leader (dissertation §4.2.3). A leader hears itself."""
+    if state.role is Role.LEADER or holds_votes(state, now):
+        return True
+    is_suspected = state.suspected_at > -inf
+    return bool(state.leader_id) and not is_suspected and now - state.last_heard_at < state.settings.election_timeout

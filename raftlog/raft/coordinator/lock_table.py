@@ -1,0 +1,238 @@
+"""The leader's table of locks, on the whole database and on rows (rules: cluster's write lock, row locks).
+
+A lock ends when its holder's entry is appended, or when its node stops listing the claim. The two kinds do not exclude
+each other, and differ in what they promise:
+
+- The write lock holds back other entries that change rows, so that none enters the log between the state that the
+  holder has seen and the holder's own entry. It has no time limit. A new leader waits briefly for a request from each
+  node, so that a holder keeps its lock.
+- Row locks only put optimistic transactions in order, and hold back no entry. They are neither renewed nor handed to
+  the next leader, because losing one costs no more than a retry.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from math import inf
+from typing import Final, NamedTuple
+
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.coordinator.messages import RowName, WriteLockClaim
+from raftlog.raft.coordinator.visibility import CHANGE_ROWS
+
+LEASE: Final = 3.0  # seconds that a claim lasts without being listed again
+ROW_LOCK_LIMIT: Final = 1.0  # seconds after which row locks end, because their holder may have been stopped
+RECONNECT_WITHIN: Final = 0.5  # the same, for a holder whose node has disconnected
+HOLD_LIMIT: Final = 0.5  # seconds after which an entry that is held back is refused, so that its caller can queue
+ENDED: Final = 64  # keys that are remembered after their entry has ended the lock
+MAX_HELD: Final = 4_096  # payloads held back
+MAX_HELD_BYTES: Final = 64 << 20
+
+_SESSION: Final = slice(KEY.start, KEY.start + 16)
+_DATABASE: Final[RowName] = ("", None)  # what the write lock locks
+
+
+@dataclass(slots=True)
+class LockRequest:
+    """A claim of a caller on `node_id`, which has waited for its lock or held it `since` then."""
+
+    claim: WriteLockClaim
+    node_id: str
+    since: float
+    expires_at: float
+    index: int = 0  # the end of the log when the lock was granted, or 0 while it waits
+    # The end of the log when grant() first saw the claim. The leader appended all later entries after it was made.
+    queued_index: float = inf
+    made_at: float = field(init=False)  # the first value of `since`
+
+    def __post_init__(self) -> None:
+        self.made_at = self.since
+
+    def describe(self, now: float) -> str:
+        purpose = " for a schema change" if self.claim.is_schema_lock else ""
+        return f"{self.claim.owner} (node {self.node_id}) has held the write lock{purpose} for {now - self.since:.1f} s"
+
+
+class HeldBack(NamedTuple):
+    """Payloads that came together: from callers of this node (`peer` is ""), or forwarded by `peer` in a request."""
+
+    payloads: list[bytes]
+    peer: str
+    request_id: int
+    since: float
+
+
+class LockTable:
+    """The claims that hold a lock or wait for one, and the payloads that the write lock holds back."""
+
+    def __init__(self) -> None:
+        self.requests: dict[bytes, LockRequest] = {}  # by key, in the order of `made_at`
+        self.holder: LockRequest | None = None  # the one that has the write lock
+        self.held_back: deque[HeldBack] = deque()  # oldest first
+        # The number and the bytes of all payloads in `held_back`.
+        self._held_count = 0
+        self._held_bytes = 0
+        # The key of the last holder in this term, if any. Only that claim may resume a lock that has lapsed.
+        self._last_key = b""
+        # Claims that are over, although their nodes may still report them.
+        self._ended: deque[bytes] = deque(maxlen=ENDED)
+        # The nodes whose first request a new leader waits for, and until when.
+        self._awaited: set[str] = set()
+        self._awaited_until = inf
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._awaited or self.requests or self.held_back)
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether some payloads have to wait."""
+        return self.holder is not None or bool(self._awaited)
+
+    @property
+    def waiting(self) -> list[LockRequest]:
+        """Those that wait for the write lock, in order."""
+        return [each for each in self.requests.values() if not (each.index or each.claim.rows)]
+
+    def start_over(self, awaited: Iterable[str] = (), until: float = inf) -> None:
+        """Reset after a leadership change. Nodes resend their claims and the entries that were held back."""
+        self.holder, self._last_key = None, b""
+        self.requests.clear()
+        self.held_back.clear()
+        self._ended.clear()
+        self._held_count = self._held_bytes = 0
+        self._awaited, self._awaited_until = set(awaited), until
+
+    # Claims
+
+    def update(
+        self, node_id: str, claims: Collection[WriteLockClaim], is_intact: Callable[[WriteLockClaim], bool], now: float
+    ) -> None:
+        """Replace a node's claims. `is_intact` tells whether nobody has written since a claim was granted."""
+        self._awaited.discard(node_id)
+        listed = {claim.key: claim for claim in claims if claim.key not in self._ended}
+        self._remove(lambda each: each.node_id == node_id and each.claim.key not in listed)
+        for key, claim in listed.items():
+            if (request := self.requests.get(key)) is not None:
+                if not (request.index and claim.rows):
+                    request.expires_at = now + LEASE
+            elif not claim.granted_at:
+                self._enqueue(LockRequest(claim, node_id, now - claim.waited, now + LEASE))
+            elif not claim.rows and self.holder is None and self._last_key in (b"", key) and is_intact(claim):
+                # The write lock has lapsed or the leader has changed, but nobody has used the lock since.
+                self.holder = self.requests[key] = LockRequest(claim, node_id, now, now + LEASE, claim.granted_at)
+                self._last_key = key
+
+    def _enqueue(self, request: LockRequest) -> None:
+        """A claim that its node has sent late goes ahead of those that were made after it."""
+        self.requests[request.claim.key] = request
+        if request.claim.waited:
+            self.requests = dict(sorted(self.requests.items(), key=lambda item: item[1].made_at))
+
+    def node_lost(self, node_id: str, now: float) -> None:
+        """Drop the claims of a node that has disconnected. If it has the write lock, give it time to reconnect."""
+        self._awaited.discard(node_id)
+        self._remove(lambda each: each.node_id == node_id and each is not self.holder)
+        if self.holder is not None and self.holder.node_id == node_id:
+            self.holder.expires_at = min(self.holder.expires_at, now + RECONNECT_WITHIN)
+
+    def _remove(self, is_over: Callable[[LockRequest], bool]) -> None:
+        for request in list(filter(is_over, self.requests.values())):
+            del self.requests[request.claim.key]
+            if request is self.holder:
+                self.holder = None
+
+    def grant(self, last_index: int, now: float) -> list[LockRequest]:
+        """Grant, at the log's `last_index`, each claim that conflicts with no earlier one. Returns those."""
+        granted = []
+        # What earlier claims lock -> whether one of them is exclusive.
+        taken: dict[RowName, bool] = {_DATABASE: True} if self.is_closed else {}
+        for key, request in self.requests.items():
+            request.queued_index = min(request.queued_index, last_index)
+            is_free = True
+            for row, is_exclusive in request.claim.rows or [(_DATABASE, True)]:
+                is_free &= row not in taken or not (is_exclusive or taken[row])
+                taken[row] = is_exclusive or taken.get(row, False)
+            if is_free and not request.index:
+                request.since, request.index = now, last_index
+                granted.append(request)
+                if request.claim.rows:
+                    request.expires_at = now + ROW_LOCK_LIMIT
+                else:
+                    self.holder, self._last_key = request, key
+        return granted
+
+    def granted_to(self, node_id: str) -> dict[bytes, int]:
+        """Return the key of each of the node's claims that holds its lock, and the index at which it was granted."""
+        return {key: each.index for key, each in self.requests.items() if each.index and each.node_id == node_id}
+
+    def has_granted_at_later_entries(self, node_id: str) -> bool:
+        """Return whether each of the node's grants is at an entry that was appended after its claim had arrived."""
+        granted = (each for each in self.requests.values() if each.index and each.node_id == node_id)
+        return all(each.index > each.queued_index for each in granted)
+
+    # Payloads that are held back
+
+    def holds_back(self, payload: bytes) -> bool:
+        """Whether this payload has to wait until a lock ends."""
+        kind = payload[0]
+        if not self.is_closed or kind not in CHANGE_ROWS:
+            return False
+        if self.holder is None:
+            return bool(self._awaited)
+        claim = self.holder.claim
+        if claim.is_schema_lock:
+            return payload[_SESSION] != claim.key[:16]
+        return payload[KEY] != claim.key
+
+    def has_room(self, payloads: Iterable[bytes]) -> bool:
+        sizes = [len(payload) for payload in payloads]
+        return self._held_count + len(sizes) <= MAX_HELD and self._held_bytes + sum(sizes) <= MAX_HELD_BYTES
+
+    def hold(self, payloads: list[bytes], peer: str, request_id: int, now: float) -> None:
+        self.held_back.append(HeldBack(payloads, peer, request_id, now))
+        self._count(payloads, 1)
+
+    def appended(self, payloads: Collection[bytes]) -> None:
+        """Record that these payloads are in the log. A lock ends with its holder's entry."""
+        for payload in payloads if self.requests else ():
+            request = self.requests.get(key := payload[KEY])
+            if request is not None and request is self.holder:
+                self._ended.append(key)
+                self.holder = None
+            self.requests.pop(key, None)
+
+    def take_released(self) -> HeldBack | None:
+        """Remove and return the payloads to append next, or None if there are none or they must go on waiting."""
+        return self._take() if self.held_back and not self.is_closed else None
+
+    def _take(self) -> HeldBack:
+        taken = self.held_back.popleft()
+        self._count(taken.payloads, -1)
+        return taken
+
+    def _count(self, payloads: list[bytes], sign: int) -> None:
+        self._held_count += sign * len(payloads)
+        self._held_bytes += sign * sum(map(len, payloads))
+
+    # Time
+
+    @property
+    def deadline(self) -> float:
+        """When expire() has something to do."""
+        deadlines = [each.expires_at for each in self.requests.values()]
+        if self.held_back and self.holder is not None:
+            deadlines.append(self.held_back[0].since + HOLD_LIMIT)
+        return min([self._awaited_until if self._awaited else inf, *deadlines])
+
+    def expire(self, now: float) -> list[HeldBack]:
+        """End expired claims, and return the payloads that have been held back for too long."""
+        if now >= self._awaited_until:
+            self._awaited.clear()
+        self._remove(lambda each: each.expires_at <= now)
+        refused: list[HeldBack] = []
+        while self.held_back and self.held_back[0].since + HOLD_LIMIT <= now and self.holder is not None:
+            refused.append(self._take())
+        return refused

@@ -1,0 +1,92 @@
+"""What callers ask of their node, and the one request and response between that node and the leader."""
+
+from __future__ import annotations
+
+import enum
+from typing import Any, NamedTuple
+
+import msgspec
+
+from raftlog.raft.consensus.messages import Message
+
+# The callbacks that a method leaves to its caller: each is a function, followed by its arguments.
+Callbacks = list[tuple[Any, ...]]
+
+# A table and the ID of one of its rows or lookup values (row_ids.py), or None for a query that depends on all rows.
+RowName = tuple[str, int | None]
+
+
+class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
+    """A caller's request for the cluster's write lock, or its renewal."""
+
+    # The session and sequence number of the entry that will end the lock.
+    key: bytes
+    # The caller's process and request, for display.
+    owner: str
+    # Seconds to wait for other holders, and seconds to wait for a leader or for this host to catch up.
+    timeout: float
+    leader_timeout: float
+    # A schema lock covers all entries of its session, and only a release ends it.
+    is_schema_lock: bool = False
+    # The index at which the lock was granted, or 0 until then.
+    granted_at: int = 0
+    # The rows to lock instead of the whole database, and whether each is locked exclusively (rule: row locks).
+    rows: tuple[tuple[RowName, bool], ...] = ()
+    # Seconds that it has waited for the write lock when its node sends it, which give it its place in the queue.
+    waited: float = 0.0
+
+
+class ClaimStatus(enum.IntEnum):
+    HELD = 0
+    LOCKED = 1  # others held the lock for the whole timeout
+    LOST = 2  # it has lapsed, and others have used it or written since
+    UNAVAILABLE = 3  # there is no leader, or this host is behind or has diverged
+    STOPPING = 4  # ask again when the node has restarted
+
+
+class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
+    """`index` is the `granted_at` of a lock that is held. `reason` describes the holder or the failure."""
+
+    status: ClaimStatus
+    index: int = 0
+    reason: str = ""
+    # Whether the leader still led after the claim was made, so that this host has everything committed before that.
+    is_fresh: bool = False
+
+
+class KeyRequest(msgspec.Struct, array_like=True, frozen=True):
+    """A request for `count` consecutive keys above `counter`. `epoch` rises when the table's counter is set back."""
+
+    table: str
+    count: int
+    counter: int
+    epoch: int
+
+
+class AllocatedKeys(NamedTuple):
+    """The first of the keys, and the term of the leader whose sequence they come from."""
+
+    first: int
+    term: int
+
+
+class CoordinatorRequest(Message, frozen=True, tag="cq"):
+    """Everything that the sender's callers hold or wait for. `sent_at` is a time of the sender's monotonic clock."""
+
+    claims: list[WriteLockClaim]
+    allocations: dict[int, KeyRequest]  # by an ID that the sender chooses
+    sent_at: float
+    incarnation: str = ""  # as in ReadIndexRequest
+    # False if it only adds claims to a proposal. The leader then responds when it has something to grant.
+    needs_response: bool = True
+
+
+class CoordinatorResponse(Message, frozen=True, tag="cr"):
+    """What has been granted of the request that was `sent_at`."""
+
+    # The key of each claim that holds its lock -> the index up to which its host must apply the log first.
+    granted: dict[bytes, int]
+    allocated: dict[int, AllocatedKeys]
+    holder: str  # a description of who has the write lock, or "" if it is free
+    sent_at: float
+    is_fresh: bool  # as in ClaimAnswer, once the index of a grant has been committed

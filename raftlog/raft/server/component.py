@@ -1,0 +1,96 @@
+"""The base class for a node's services other than Raft, such as the scrubber, with threads, status and requests."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+from raftlog.raft.server.threads import NodeThread, OnDeath, SetStatus
+from raftlog.utils import clock
+
+STEP_TIMEOUT: Final = 3600.0  # seconds; building an index or a snapshot of a large database is one step
+
+# A handler that clients and peers call by name. Its arguments and result are plain data.
+Request = Callable[[dict[str, Any]], Any]
+# Sends a request to a peer, like cluster.ask.Connections.ask(): (peer, name, arguments, timeout) -> response.
+AskPeer = Callable[[str, str, dict[str, Any], float], Any]
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+
+def request(name: str) -> Callable[[Method], Method]:
+    """Register a method as the handler for requests with this name. It may be called on any thread."""
+
+    def mark(method: Method) -> Method:
+        method.answers_request = name  # type: ignore[attr-defined]
+        return method
+
+    return mark
+
+
+def requests_of(answering: object) -> dict[str, Request]:
+    """Map request names to the methods of `answering` that are decorated with @request."""
+    methods = [getattr(answering, name) for name in dir(type(answering)) if callable(getattr(type(answering), name))]
+    return {method.answers_request: method for method in methods if hasattr(method, "answers_request")}
+
+
+class Component:
+    """Call start(), ask_to_stop() and join() once each, in this order. Call the other methods from any thread."""
+
+    def __init__(self, node_id: str, on_death: OnDeath) -> None:
+        self.threads: list[NodeThread] = []  # add_thread() fills it before start(), so it needs no lock
+        self._step_timeouts: dict[NodeThread, float] = {}
+        # Set by ask_to_stop(). Each thread ends soon after that.
+        self.stopping = threading.Event()
+        self._woken = threading.Event()
+        self._node_id = node_id
+        self._on_death = on_death
+
+    def add_thread(self, name: str, main: Callable[[SetStatus], None], step_timeout: float = STEP_TIMEOUT) -> None:
+        """Add a thread before start(). `main` receives NodeThread.set_status(), to report what it is doing.
+
+        A step is overdue after `step_timeout` seconds. It is not interrupted, because Python cannot end a blocked call.
+        """
+        thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
+        self.threads.append(thread)
+        self._step_timeouts[thread] = step_timeout
+
+    def overdue(self) -> list[str]:
+        """Return a sentence for each thread that has been at one step for too long."""
+        return [
+            f"{thread.name} has been {thread.doing} for {seconds:.0f} s, but should take at most {limit:g} s. "
+            "Check the storage, disk or database server that it waits for, and restart this node if it stays stuck"
+            for thread, limit in self._step_timeouts.items()
+            if (seconds := thread.unchanged_for) > limit
+        ]
+
+    def start(self) -> None:
+        for thread in self.threads:
+            thread.start()
+
+    def ask_to_stop(self) -> None:
+        self.stopping.set()
+        self.wake()
+
+    def wake(self) -> None:
+        """End the current or next wait_for_work()."""
+        self._woken.set()
+
+    def wait_for_work(self, timeout: float | None = None) -> bool:
+        """Wait for wake(), in only one of the threads. Returns False if the component is stopping."""
+        if not self.stopping.is_set():
+            self._woken.wait(timeout)
+        self._woken.clear()
+        return not self.stopping.is_set()
+
+    def join(self, timeout: float) -> list[str]:
+        """Wait until the threads have ended. Returns the names of those that did not within `timeout` seconds."""
+        deadline = clock.monotonic() + timeout
+        return [thread.name for thread in self.threads if not thread.join(deadline - clock.monotonic())]
+
+    def status(self) -> dict[str, Any]:
+        """Return fields of NodeStatus. The node merges the "problems" and "warnings" of all components."""
+        return {}
+
+    def requests(self) -> dict[str, Request]:
+        return requests_of(self)

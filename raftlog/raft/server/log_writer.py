@@ -1,0 +1,174 @@
+"""The part of ConsensusState that writes the log and tracks the health of the disk.
+
+Invariants:
+- Storage has one writer at a time (rule: one disk writer). On a follower, it is a service thread inside the monitor. On
+  a leader, it is the log-sync thread, which sets `log_writer_busy` and writes outside the monitor.
+- Entries that could not be written to a full disk are written before all later ones.
+- A disk is stalled when a write takes longer than an election timeout. Followers cannot notice this because heartbeats
+  continue, so the leader transfers leadership itself.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+from math import inf
+from typing import Literal, get_args
+
+from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.raft.consensus.log import UnstableEntries
+from raftlog.raft.consensus.messages import AppendEntries, Heartbeat
+from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.log.interface import LogStore
+from raftlog.raft.server.measures import Measures
+from raftlog.raft.server.monitor import Monitor
+from raftlog.raft.server.ports import PeerMessage
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.consensus")
+
+Impairment = Literal["damaged", "database_unavailable", "commits_fail", "busy", "drained"]
+
+
+class LogWriter:
+    """The base of ConsensusState. The monitor protects all fields, and write() changes some of them outside it."""
+
+    def __init__(self, raft: Raft, log_store: LogStore, monitor: Monitor) -> None:
+        self.raft = raft
+        self.log_store = log_store
+        self.monitor = monitor
+        # The disk-full error or "" (set by write()), and the work that failed because of it (set by written()).
+        # Invariant: `unwritten` is written before anything that Raft.take_unstable() returns later.
+        self.disk_full = ""
+        self.unwritten: UnstableEntries | None = None
+        # True from begin_log_write() to end_log_write(), and while the log is compacted (snapshots.py).
+        # Invariant: no other thread writes or compacts the log meanwhile.
+        self.log_writer_busy = False
+        # True while a thread waits to compact the log (snapshots.py). The log-sync thread lets it go first.
+        self.log_writer_wanted = False
+        self.log_writer_idle = monitor.condition()
+        # Set permanently by a failed write or compaction. The log-sync thread then exits and storage rejects writes.
+        self.log_is_lost = False
+        # When the current write outside the monitor began, or inf. If it takes too long, watch_disk() describes the
+        # problem in `disk_stalled`. end_log_write() clears both.
+        self.log_write_began_at = inf
+        self.disk_stalled = ""
+        # Why another voter should lead if it can, or "" for each cause: the scrubber has found damage, the database
+        # server is down, a majority cannot commit on it, long work delays apply, or the host is out of service.
+        # Changes: prefer_other_leader().
+        self.reasons_not_to_lead: dict[Impairment, str] = dict.fromkeys(get_args(Impairment), "")
+        # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
+        self.arrivals: dict[str, float] = {}
+        # The same, for messages that only a leader sends. A deposed leader still requests votes and answers reads,
+        # which must not prevent its former followers from starting an election.
+        self.leader_arrivals: dict[str, float] = {}
+        self.measures = Measures()
+        self._election_timeout = raft.settings.election_timeout
+
+    @property
+    def reason_not_to_lead(self) -> str:
+        """Why another voter should lead although this one accepts entries, or "". Monitor: held."""
+        return next(filter(None, self.reasons_not_to_lead.values()), "")
+
+    def arrived(self, message: PeerMessage, at: float) -> None:
+        """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
+        # The event loop may have reported newer messages than those that a service thread is handling.
+        if at > self.arrivals.get(message.sender, -inf):
+            self.arrivals[message.sender] = at
+        if isinstance(message, Heartbeat) and at > self.leader_arrivals.get(message.sender, -inf):
+            self.leader_arrivals[message.sender] = at
+
+    def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
+        """Whether these messages must wait until the log's writer has finished. Monitor: held.
+
+        AppendEntries may truncate or append (rule: one disk writer). A message with a newer term causes a sync inside
+        the monitor, which would block every thread if the disk is stalled.
+        """
+        if not self.log_writer_busy:
+            return False
+        if self.disk_stalled and any(message.term > self.raft.current_term for message in messages):
+            return True
+        return any(isinstance(message, AppendEntries) for message in messages)
+
+    def take_log_work(self) -> UnstableEntries | None:
+        """The next work for the log's writer. Monitor: held."""
+        work, self.unwritten = self.unwritten, None
+        return work or self.raft.take_unstable()
+
+    def begin_log_write(self, now: float) -> UnstableEntries | None:
+        """Take work to write outside the monitor, and reserve the log until end_log_write(). Monitor: held."""
+        work = self.take_log_work()
+        if work is not None:
+            self.log_writer_busy = True
+            self.log_write_began_at = now
+        return work
+
+    def end_log_write(self, work: UnstableEntries | None, succeeded: bool) -> None:
+        """Release the log after begin_log_write(), or after a compaction if `work` is None. Monitor: held."""
+        self.log_writer_busy = False
+        self.log_write_began_at = inf
+        if self.disk_stalled:
+            fields = log_fields("disk_answers", node=self.raft.node_id)
+            self.monitor.outside(lambda: logger.error("the disk is responding again", extra=fields))
+            self.disk_stalled = ""
+        self.log_writer_idle.notify()
+        self.written(work, succeeded)
+
+    @property
+    def stall_deadline(self) -> float:
+        """When the current write counts as stalled, or inf if there is none or it already does. Monitor: held."""
+        return inf if self.disk_stalled else self.log_write_began_at + self._election_timeout
+
+    def watch_disk(self, now: float) -> None:
+        """Detect a stalled disk, so that a leader transfers leadership. Monitor: held."""
+        if now < self.stall_deadline:
+            return
+        self.disk_stalled = f"the disk is not responding: a write has taken over {self._election_timeout:g} s"
+        text = f"{self.disk_stalled}. Check this host's disk; the node resumes when the write completes"
+        fields = log_fields("disk_stalled", node=self.raft.node_id, reason=self.disk_stalled)
+        self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
+        self.raft.set_ineligible(self.disk_stalled, now)
+
+    def write(self, work: UnstableEntries) -> bool:
+        """Reset or truncate, then append and sync. Returns False if the disk is full. Raises StorageFailed.
+
+        Monitor: held on a follower. Not held by a thread that has set log_writer_busy.
+        """
+        began_at = self.monitor.monotonic()
+        try:
+            if work.reset_to is not None:
+                self.log_store.reset_to(work.reset_to)
+            if work.truncate_from:
+                self.log_store.truncate_from(work.truncate_from)
+            if work.entries.payloads:
+                self.log_store.append(work.entries)
+                self.log_store.sync()
+        except DiskFull as error:
+            if not self.disk_full:
+                text = f"the disk is full; this node accepts no entries until space is freed: {error}"
+                fields = log_fields("disk_full", node=self.raft.node_id, reason=str(error))
+                self.monitor.outside(lambda: logger.error("%s", text, extra=fields))
+            self.disk_full = str(error)
+            return False
+        except StorageFailed:
+            self.log_is_lost = True
+            raise
+        if self.disk_full:
+            text = "disk space is available again; this node accepts entries"
+            fields = log_fields("disk_has_room", node=self.raft.node_id)
+            self.monitor.outside(lambda: logger.warning("%s", text, extra=fields))
+        self.disk_full = ""
+        self.measures.sync.observe(self.monitor.monotonic() - began_at, len(work.entries.payloads))
+        return True
+
+    def written(self, work: UnstableEntries | None, succeeded: bool) -> None:
+        """Tell the core what is durable, and whether it may lead. Keep work that failed. Monitor: held."""
+        now = self.monitor.monotonic()
+        if self.disk_full:
+            self.raft.set_ineligible("its disk is full", now)
+        else:
+            self.raft.set_ineligible(self.reason_not_to_lead, now, takes_entries=True)
+        if not succeeded:
+            self.unwritten = work
+        elif work is not None and (last_id := work.last_id) is not None:
+            self.raft.stable_to(*last_id)

@@ -1,0 +1,264 @@
+"""The interfaces between a node and its peers, its state machine and its callers.
+
+`transport` implements PeerChannel, `state_machine` implements StateMachine, and `snapshots` implements
+MaintenanceHooks. `client` calls a Proposer, and `node` wires everything together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple, Protocol
+
+import msgspec
+
+from raftlog.exceptions import DatabaseReplaced
+from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.consensus.messages import Message, RaftMessage
+from raftlog.raft.coordinator.messages import (
+    AllocatedKeys,
+    ClaimAnswer,
+    CoordinatorRequest,
+    CoordinatorResponse,
+    KeyRequest,
+    WriteLockClaim,
+)
+from raftlog.raft.server.deferred import DeferredCalls
+from raftlog.raft.server.lease_page import Lease
+
+# Outcomes of proposals
+
+APPLIED: Final = 0  # result: the command's encoded return value
+FAILED: Final = 1  # result: msgpack (type name, text). The command raised the same exception on every node
+REFUSED: Final = 2  # the session is unknown or has expired: not applied now
+NOT_PROPOSED: Final = 3  # not applied, now or later. result: msgpack (class name of an exception, text)
+UNKNOWN: Final = 4  # no answer in time: it may be applied, now or later
+
+
+class Outcome(msgspec.Struct, array_like=True, frozen=True):
+    """How a proposal ended. `key` is `payload[KEY]`. `index` is 0 if it has none."""
+
+    key: bytes
+    status: int
+    index: int
+    result: bytes
+    # Whether PostgreSQL's primary is known to have applied the entry (rule: primary first).
+    is_on_primary: bool = False
+
+
+def not_proposed(key: bytes, error: type[Exception], text: str) -> Outcome:
+    """Return an outcome for a proposal that was not and never will be applied. The caller raises `error`."""
+    return Outcome(key, NOT_PROPOSED, 0, msgspec.msgpack.encode((error.__name__, text)))
+
+
+# Called with the outcomes of some proposals of one caller.
+Done = Callable[[list[Outcome]], None]
+# For propose(): the payloads, the seconds that they may wait, and the function that gets their outcomes.
+Proposal = tuple[list[bytes], float, Done]
+
+
+# Peer messages that are not part of Raft: forwarding proposals to the leader
+
+
+class ForwardProposals(Message, frozen=True, tag="fp"):
+    """Proposals sent to the presumed leader. `term` is the sender's."""
+
+    request_id: int
+    payloads: list[bytes]
+
+
+class ForwardResponse(Message, frozen=True, tag="fpr"):
+    """If `first_index` is 0, nothing was appended, and `reason` says why ("not_leader", "overloaded", …)."""
+
+    request_id: int
+    first_index: int
+    leader_id: str
+    reason: str
+    # The keys of the rejected payloads. If empty, a rejection applies to the whole request.
+    keys: list[bytes] = []  # msgspec copies it
+    # The error message for the callers, if the reason is "unsupported", "leader_busy" or "locked".
+    text: str = ""
+    # If the leader has waited for them (pending_responses.py).
+    outcomes: list[Outcome] = []
+
+
+PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | CoordinatorRequest | CoordinatorResponse
+
+
+class StateMachine(Protocol):
+    """Called by the state machine thread, outside the monitor. Any thread may call stop() and read `last_applied`."""
+
+    # The maximum number of entries per apply() call.
+    max_entries: int
+    # Whether a batch costs so much more than an additional entry that waiting for more entries pays off.
+    collects_batches: bool
+
+    @property
+    def last_applied(self) -> int:
+        """Index of the last entry whose effects are in the database (0: none). Read from the database at the start."""
+
+    def apply(self, batch: EntryBatch) -> list[Outcome]:
+        """Apply all entries of `batch` (which starts at last_applied + 1) in order, exactly once.
+
+        It may also apply later entries from ApplyProgress.next_entries().
+        Returns an outcome for each client entry. Blocks and retries while the database is unavailable.
+        Raises ApplyStopped if this node cannot apply an entry: then it has applied nothing from that entry on.
+        """
+
+    def stop(self) -> None:
+        """Give up waiting for an unavailable database. A blocked apply() then raises ApplyStopped."""
+
+    def close(self) -> None: ...
+
+
+class ApplyProgress:
+    """What a state machine on PostgreSQL reports and asks during apply(). Called by its thread, outside the monitor."""
+
+    def note_visible(self, index: int, outcomes: list[Outcome], epoch: int) -> None:
+        """Queries see the rows up to `index`, and the callers of `outcomes` may be answered. See Raft.note_visible."""
+
+    def next_entries(self, index: int) -> EntryBatch | None:
+        """Wait for entries after `index` that may join the open batch. None: its metadata is due."""
+        return None
+
+
+class MaintenanceHooks:
+    """Keeps a state machine in sync with its database, if any. Called by its thread, outside the monitor."""
+
+    def notice_other_writers(self) -> None:
+        """Called between batches. Raises DatabaseReplaced if the database is not the one that apply() wrote."""
+
+    def recover(self, error: DatabaseReplaced) -> int:
+        """Reopen the replaced database, and return the index of the last entry applied to it.
+
+        Raises ApplyStopped, IdentityMismatch.
+        """
+        raise error
+
+    def caught_up(self) -> None:
+        """Called when all known committed entries are applied, for the first time since startup or recover()."""
+
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether a snapshot is ready to install. Its entries are durable here or precede this node's log."""
+        return False
+
+    def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
+        """Replace the database's contents with the snapshot's.
+
+        Returns the database's new index and the known outcomes of the proposals in `keys`, or (0, []) if the
+        installation failed, in which case the thread that pulled the snapshot has been informed.
+        """
+        return 0, []
+
+
+class PeerChannel(Protocol):
+    """One outgoing connection to one peer. Its thread calls connect() and receive(). One thread at a time sends."""
+
+    def connect(self) -> None:
+        """Connect and authenticate. Blocks at most for the connect timeout. Raises TransportError, OSError."""
+
+    def receive(self) -> Sequence[PeerMessage]:
+        """Wait for answers. After a while without any, the result may be empty.
+
+        Raises TransportError or OSError when the connection has ended.
+        """
+
+    def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]) -> None:
+        """Send the messages in order, blocking until the socket has accepted them.
+
+        A message larger than 256 KiB is sent in chunks, and the messages that `urgent()` returns (heartbeats and
+        responses) are sent between chunks. Raises TransportError or OSError if the connection is lost, in which case
+        earlier messages may have arrived.
+        """
+
+    def start_sending(
+        self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]
+    ) -> Callable[[], None] | None:
+        """Like send(), but never blocks. Returns None if the socket accepted everything.
+
+        Otherwise, returns a blocking function that sends the rest, which must be called before anything else is sent.
+        """
+
+    def close(self) -> None:
+        """Close the connection, making any blocked call raise. Thread-safe and idempotent."""
+
+
+class Sender(Protocol):
+    """Sends the core's messages to one peer (peer.py)."""
+
+    connected: bool
+
+    def take(self, now: float) -> DeferredCalls:
+        """Return the call that sends everything that is due, to run outside the monitor. Monitor: held."""
+
+    def next_deadline(self) -> float:
+        """When take() has something without further input. Monitor: held."""
+
+
+# Peer id -> the channel to it.
+ChannelFactory = Callable[[str], PeerChannel]
+
+
+LONG_ENTRY: Final = b""  # in place of a key: see Proposer.is_being_applied()
+
+
+class RequiredSpace(NamedTuple):
+    """The bytes that an upload or a transaction has yet to write on each host."""
+
+    log: int
+    database: int = 0
+    upload: int = 0  # in DATA_DIR, where a file is collected
+    file: int = 0  # in MEDIA_ROOT
+
+
+class Proposer(Protocol):
+    """A caller's access to the log: either the node in this process or a client of the host's node.
+
+    A proposer that may need to connect first also has a `may_block()` method, which says whether a call would block.
+    One whose node has disks also has `check_space(RequiredSpace)`, which blocks and returns why this host or a majority
+    has no room, or "". One that can outlive its caller also has `note_upload()`; see node/disk_space.py.
+    One that serves PostgreSQL may have `confirm_primary()`. That is like read(), but waits only for this host's files,
+    and passes Raft.leader_epoch instead of an index.
+    """
+
+    def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
+        """Propose payloads through this host's node. Does not wait for their outcomes.
+
+        The node forwards them to the leader, and again whenever the leader changes. This is safe because each entry
+        carries its session and sequence number. `done` is called one or more times, from any thread, until each payload
+        has had exactly one outcome. Raises NodeUnavailable, having sent nothing, if no node can be expected.
+        """
+
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        """Return whether the proposal `key` is committed and this host's node is progressing towards it. Blocks.
+
+        If so, the proposal stays open beyond its timeout, and the caller may ask again within a second. Also returns
+        False if the node does not respond within `timeout` seconds.
+
+        For LONG_ENTRY, return whether the node is applying an entry that takes long, or has just finished one.
+        """
+
+    def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
+        """Ask for an index that is safe to read at. Does not wait.
+
+        This host's database has the rows of that index, which covers everything that was committed before this call.
+        `done(index, "")` or `done(0, reason)` is called once, from any thread, perhaps during this call. Raises
+        NodeUnavailable.
+
+        With `accepts_lease`, the node may rely on its read lease, and therefore on clocks. It also asks for one.
+        """
+
+    def read_lease(self) -> Lease | None:
+        """Return this host's read lease if it holds one now. Does not block, and sends no message."""
+
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
+        """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.
+
+        Raises NodeUnavailable.
+        """
+
+    def release_write_lock(self, key: bytes) -> None:
+        """Release the write lock, or stop waiting for it. Does not wait."""
+
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
+        """Wait for keys from the leader's sequence. Returns None on timeout. Raises NodeUnavailable."""

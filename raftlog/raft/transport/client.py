@@ -1,0 +1,549 @@
+"""The client through which application processes and tools talk to a node (runtime.ports.Proposer).
+
+All threads of a process share one connection. If only one proposal is pending, its thread sends it directly, because
+waking another thread is slow. Otherwise a sender thread batches the queued proposals into one frame. A reader thread
+delivers the outcomes to the callers.
+
+Proposals, reads and requests that ask for it wait for a node that is down, until their timeout: the reader keeps trying
+to connect, and then sends all that have no answer. This is safe because each entry carries its session and sequence
+number (rules: applied once, restarts). A client with nothing outstanding stays disconnected until the next call.
+
+After a fork, the child starts with nothing outstanding, and creates its own connection and threads.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import logging
+import os
+import random
+import ssl
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from math import inf
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.ports import LONG_ENTRY, NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome
+from raftlog.raft.transport.client_calls import (
+    LOST,
+    PendingRequest,
+    Proposal,
+    call,
+    end,
+    may_be_restarting,
+    unreachable,
+)
+from raftlog.raft.transport.client_messages import (
+    CLIENT_CODEC,
+    MAX_WAITING_PROPOSALS,
+    ClientMessage,
+    Outcomes,
+    Propose,
+    Request,
+    RequestAnswer,
+    RequestFailed,
+)
+from raftlog.raft.transport.close_codes import BAD_FRAME
+from raftlog.raft.transport.connection import ClientTls, Connection
+from raftlog.raft.transport.frames import MAX_MESSAGE_BYTES
+from raftlog.raft.transport.handshake import CLIENT, ClientHandshake, Identity
+from raftlog.utils import clock, forks
+from raftlog.utils.backoff import Backoff
+
+logger = logging.getLogger("raftlog.transport")
+
+CONNECT_TIMEOUT: Final = 2.0  # seconds
+FIRST_BACKOFF: Final = 0.02  # seconds between attempts to reconnect
+MAX_BACKOFF: Final = 0.2
+EXPIRY_INTERVAL: Final = 0.25  # seconds between checks for expired proposals and requests
+# The node enforces timeouts. If it does not, for example because it hangs, the client gives up this many seconds later.
+GRACE: Final = 1.0
+
+CLOSED: Final = "this client is closed: create a new one"
+
+
+class NodeSilent(NodeUnavailable):
+    """The node is connected but does not answer, for example because it is stopped or its disk has stalled."""
+
+
+class NodeClient:
+    """One connection to one node, for all threads of a process. Thread-safe.
+
+    Args:
+        target: "unix:/path", a path, "ws://host:port" or "wss://host:port" of the node.
+        secret_keys, cluster: The same values as the node's.
+        max_waiting: The maximum number of proposals without an outcome. Exceeding it raises Overloaded.
+    """
+
+    def __init__(
+        self,
+        target: str,
+        secret_keys: Sequence[bytes],
+        cluster: str,
+        *,
+        client_tls: ClientTls = ssl.create_default_context,
+        connect_timeout: float = CONNECT_TIMEOUT,
+        max_waiting: int = MAX_WAITING_PROPOSALS,
+    ) -> None:
+        forks.notice()  # otherwise a later call would reset this client too
+        self.target = target
+        self._secret_keys = list(secret_keys)
+        self._cluster = cluster
+        self._client_tls = client_tls
+        self._connect_timeout = connect_timeout
+        self._max_waiting = max_waiting
+        self._closed = False  # close() sets it permanently, under `_lock`
+        self._reset()
+        _clients.add(self)
+
+    def _reset(self) -> None:
+        """Called at the start, and in a forked child."""
+        self._identity = Identity(f"client-{os.getpid()}", self._cluster, self._secret_keys)
+        self._ids = itertools.count(1)  # next() is atomic
+        # Protects the fields below. Never held during I/O or a callback.
+        self._lock = threading.Lock()
+        # Held by a caller while it connects, and acquired before `_lock`. The reader does not need it.
+        self._connecting = threading.Lock()
+        # Every connection has a reader. A reader without a connection is reconnecting.
+        self._connection: Connection[ClientMessage] | None = None
+        self._reader: threading.Thread | None = None
+        self._sender: threading.Thread | None = None  # of the newest connection
+        self._outgoing: list[ClientMessage] = []  # not sent yet, in order
+        self._something_to_send = threading.Condition(self._lock)
+        # The ID of the thread that is sending, or 0. Only one thread sends at a time.
+        self._sending = 0
+        # Request id -> the proposal or request that is waiting for the node.
+        self._proposals: dict[int, Proposal] = {}
+        self._requests: dict[int, PendingRequest] = {}
+        self._waiting = 0  # payloads without an outcome
+
+    # Public
+
+    def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
+        """See ports.Proposer. Raises NodeUnavailable, Overloaded or PayloadTooLarge before anything is sent."""
+        size = sum(map(len, payloads)) + 8 * len(payloads) + 64
+        if size > MAX_MESSAGE_BYTES:
+            raise PayloadTooLarge(
+                f"{size} bytes proposed at once, the limit is {MAX_MESSAGE_BYTES}: propose smaller batches"
+            )
+        proposal = Proposal({payload[KEY]: payload for payload in payloads}, clock.monotonic() + timeout, done)
+        self._submit(Propose(next(self._ids), timeout, payloads), proposal)
+
+    def may_block(self) -> bool:
+        """Return whether a call would first wait for a connection, for up to `connect_timeout`."""
+        return self._connection is None
+
+    def request(
+        self,
+        name: str,
+        arguments: dict[str, Any] | None = None,
+        timeout: float = 5.0,
+        *,
+        waits: bool = False,
+        silence: float = inf,
+    ) -> Any:
+        """Send the request `name` and return its result. Raises NodeUnavailable or RequestFailed.
+
+        If `waits` is true, the request waits for a node that is down or restarts, so it must be safe to repeat.
+        It raises NodeSilent before its timeout if the node answers nothing at all for `silence` seconds.
+        """
+        answered: Future[RequestAnswer] = Future()
+        message = Request(next(self._ids), name, arguments or {})
+        self._submit(
+            message, PendingRequest(answered.set_result, clock.monotonic() + timeout, message if waits else None)
+        )
+        try:
+            answer = self._wait(answered, timeout, silence)
+        except TimeoutError:
+            with self._lock:
+                self._requests.pop(message.request_id, None)
+                self._outgoing = [each for each in self._outgoing if each is not message]
+            if self._connection is None:
+                raise NodeUnavailable(unreachable(self.target)) from None
+            waited = f"{name!r} within {min(timeout, silence):g} s"
+            raise NodeSilent(f"{self.target} gave no answer to {waited}. See that node's log, and try again") from None
+        if answer.error == "NodeUnavailable":
+            raise NodeUnavailable(answer.text)
+        if answer.error:
+            raise RequestFailed(name, answer.error, answer.text)
+        return msgspec.msgpack.decode(answer.result)
+
+    def _wait(self, answered: Future[RequestAnswer], timeout: float, silence: float) -> RequestAnswer:
+        """Raises TimeoutError."""
+        deadline = clock.monotonic() + timeout
+        while deadline - clock.monotonic() > silence:
+            with contextlib.suppress(TimeoutError):
+                return answered.result(silence / 2)
+            try:
+                self.request("is_being_applied", {"key": LONG_ENTRY}, silence / 2)  # any request that takes the monitor
+            except NodeSilent:
+                return answered.result(0)
+            except (NodeUnavailable, RequestFailed):
+                pass  # it has answered, or the request has ended with the connection
+        return answered.result(max(deadline - clock.monotonic(), 0))
+
+    def is_being_applied(self, key: bytes, timeout: float) -> bool:
+        """See ports.Proposer."""
+        with self._lock:
+            proposal = next((each for each in self._proposals.values() if key in each.payloads), None)
+            if (proposal is None and key != LONG_ENTRY) or self._connection is None:
+                return False
+            if proposal is not None:
+                proposal.deadline = max(proposal.deadline, clock.monotonic() + timeout + GRACE)
+        try:
+            return bool(self.request("is_being_applied", {"key": key}, timeout))
+        except (NodeUnavailable, RequestFailed):
+            return False
+
+    def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
+        """See ports.Proposer. Raises NodeUnavailable."""
+        self._read(timeout, done, {"timeout": timeout, "accepts_lease": accepts_lease})
+
+    def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        """See ports.Proposer. Raises NodeUnavailable."""
+        self._read(timeout, done, {"timeout": timeout, "accepts_lease": True, "is_for_primary": True})
+
+    def _read(self, timeout: float, done: Callable[[int, str], None], arguments: dict[str, Any]) -> None:
+        def answered(answer: RequestAnswer) -> None:
+            if answer.error:
+                done(0, answer.text)
+                return
+            found = msgspec.msgpack.decode(answer.result)
+            done(found["index"], found["reason"])
+
+        message = Request(next(self._ids), "read_index", arguments)
+        self._submit(message, PendingRequest(answered, clock.monotonic() + timeout, message))
+
+    def read_lease(self) -> Lease | None:
+        """See ports.Proposer. There is none before the node's first answer, or once the connection is lost."""
+        connection = self._connection
+        page = connection and connection.lease_page
+        return page.read() if page else None
+
+    def tell(self, name: str, arguments: dict[str, Any]) -> None:
+        """Send a request without waiting for its answer. Without a connection it is dropped."""
+        with self._lock:
+            if self._connection is None or self._closed:
+                return
+            sends_itself = self._enqueue(Request(next(self._ids), name, arguments))
+        if sends_itself:
+            self._send_waiting()
+
+    def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
+        """See ports.Proposer. Raises RequestFailed too."""
+        name = "renew_write_lock" if claim.granted_at else "take_write_lock"
+        # The node starts over for each new leader or holder.
+        timeout = 2 * (claim.timeout + claim.leader_timeout) + GRACE
+        try:
+            answer = self.request(name, {"claim": claim}, timeout, silence=claim.leader_timeout + 2 * GRACE)
+        except NodeSilent as error:  # unlike a restart, this is not worth another attempt
+            return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
+        return msgspec.convert(answer, ClaimAnswer)
+
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
+        """See ports.Proposer. Raises RequestFailed too."""
+        answer = self.request(
+            "allocate_keys", {"key_request": key_request, "timeout": timeout}, timeout + GRACE, waits=True
+        )
+        return None if answer is None else msgspec.convert(answer, AllocatedKeys)
+
+    def release_write_lock(self, key: bytes) -> None:
+        self.tell("release_write_lock", {"key": key})
+
+    def status(self) -> dict[str, Any]:
+        status: dict[str, Any] = self.request("status")
+        return status
+
+    def close(self) -> None:
+        """End the connection. Later calls raise NodeUnavailable.
+
+        Outstanding proposals and requests end as if the node had gone away.
+        """
+        with self._lock:
+            self._closed = True
+            connection, threads = self._connection, (self._reader, self._sender)
+            self._something_to_send.notify_all()
+        if connection is not None:
+            connection.close()
+        for thread in threads:
+            if thread is not None and thread is not threading.current_thread():
+                thread.join(self._connect_timeout + 1.0)
+
+    # Sending
+
+    def _submit(self, message: ClientMessage, caller: Proposal | PendingRequest) -> None:
+        """Send `message` now, or once the reader has reconnected. Raises NodeUnavailable or Overloaded."""
+        try:
+            self._register_and_send(message, caller)
+        except BaseException:  # a signal handler may raise at any step, and no other thread would ever send again
+            if self._sending == threading.get_ident():
+                self._stop_sending(self._connection)
+            raise
+
+    def _register_and_send(self, message: ClientMessage, caller: Proposal | PendingRequest) -> None:
+        waits = isinstance(caller, Proposal) or caller.message is not None
+        while True:
+            is_down = (self._connection is None or self._closed) and not self._connect(waits=waits)
+            with self._lock:
+                if self._reader is None and not is_down:
+                    continue  # the connection was lost meanwhile, with nothing outstanding
+                if isinstance(caller, PendingRequest):
+                    self._requests[message.request_id] = caller
+                elif self._waiting + len(caller.payloads) > self._max_waiting:
+                    text = f"{self._waiting} proposals from this process are pending, the limit is {self._max_waiting}"
+                    raise Overloaded(f"{text}: try again later")
+                else:
+                    self._proposals[message.request_id] = caller
+                    self._waiting += len(caller.payloads)
+                sends_itself = self._enqueue(message)
+                if self._reader is None:
+                    self._start_reader()
+            if sends_itself:
+                self._send_waiting()
+            return
+
+    def _enqueue(self, message: ClientMessage) -> bool:
+        """Queue `message`, and return whether the caller must call _send_waiting(). Lock: held."""
+        self._outgoing.append(message)
+        if self._connection is None or self._sending:
+            return False  # the thread that is connecting or sending picks the message up
+        if len(self._proposals) + len(self._requests) > 1 or threading.current_thread() is self._reader:
+            self._something_to_send.notify()
+            return False
+        self._sending = threading.get_ident()
+        return True
+
+    def _send_waiting(self) -> None:
+        """Send until the queue is empty. Only the thread that set `_sending` calls this."""
+        while True:
+            with self._lock:
+                connection = self._connection
+                if not self._outgoing or connection is None:
+                    self._sending = 0
+                    return
+                messages, self._outgoing = self._outgoing, []
+                for message in messages:
+                    if (proposal := self._proposals.get(message.request_id)) is not None:
+                        proposal.sent = True
+            try:
+                connection.send(messages)
+            except BaseException as error:  # a signal handler may also raise, after part of a frame was sent
+                self._stop_sending(connection)
+                if isinstance(error, OSError | TransportError):
+                    return
+                raise
+
+    def _stop_sending(self, connection: Connection[ClientMessage] | None) -> None:
+        """Give up after an exception. The reader notices, reconnects, and sends everything again."""
+        if connection is not None:
+            connection.close()
+        with self._lock:
+            self._sending = 0
+
+    def _sender_main(self, connection: Connection[ClientMessage]) -> None:
+        """Body of the sender thread. Each connection has one."""
+        while True:
+            with self._lock:
+                while self._connection is connection and (self._sending or not self._outgoing) and not self._closed:
+                    self._something_to_send.wait()
+                if self._connection is not connection or self._closed:
+                    return
+                self._sending = threading.get_ident()
+            self._send_waiting()
+
+    # Connecting
+
+    def connect(self) -> None:
+        """Connect unless already connected, without waiting for a node that is down. Raises NodeUnavailable."""
+        if self._connection is None:
+            self._connect()
+        if self._connection is None:
+            raise NodeUnavailable(unreachable(self.target))
+
+    def _connect(self, *, waits: bool = False) -> bool:
+        """Connect unless there is a reader. Returns False if the caller `waits` and must start one to keep trying.
+
+        Raises NodeUnavailable.
+        """
+        with self._connecting:
+            with self._lock:
+                if self._closed:
+                    raise NodeUnavailable(CLOSED)
+                # A reader without a connection is reconnecting, and will send what is proposed now.
+                if self._reader is not None:
+                    return True
+            try:
+                connection = self._open()
+            except (OSError, TransportError) as error:
+                if waits and may_be_restarting(error):
+                    return False
+                # operations/status/diagnosis.py parses the end of this message, and adds the remedy for `raft status`.
+                raise NodeUnavailable(f"the node at {self.target} cannot be reached: {error}") from error
+            with self._lock:
+                if self._closed:
+                    connection.release()
+                    raise NodeUnavailable(CLOSED)
+                if self._reader is None:
+                    self._use(connection)
+                    self._start_reader()
+                else:  # a caller that had failed to connect has started it meanwhile
+                    connection.release()
+            return True
+
+    def _start_reader(self) -> None:
+        """Lock: held."""
+        self._reader = threading.Thread(target=self._reader_main, name="raftlog-client-reader", daemon=True)
+        self._reader.start()
+
+    def _open(self) -> Connection[ClientMessage]:
+        handshake = ClientHandshake(self._identity, CLIENT, CLIENT_CODEC)
+        connection = Connection(self.target, handshake, self._client_tls)
+        connection.open(self._connect_timeout)
+        return connection
+
+    def _use(self, connection: Connection[ClientMessage]) -> None:
+        """Lock: held."""
+        self._connection = connection
+        self._sender = threading.Thread(
+            target=self._sender_main, args=(connection,), name="raftlog-client-sender", daemon=True
+        )
+        self._sender.start()
+
+    # Receiving
+
+    def _reader_main(self) -> None:
+        """Run the reader thread, until there is no connection and no call waits for one."""
+        backoff = Backoff(FIRST_BACKOFF, MAX_BACKOFF, random.Random().random)
+        pid = os.getpid()
+        while True:
+            connection = self._connection
+            if connection is not None:
+                self._receive(connection)
+                if os.getpid() != pid:  # unlike a thread, a greenlet continues in a forked child
+                    return
+                backoff.reset()
+                self._lose_connection()
+            self._expire()
+            if self._has_ended():
+                return
+            clock.sleep(backoff.next())
+            try:
+                connection = self._open()
+            except (OSError, TransportError):
+                continue
+            self._resend(connection)
+
+    def _receive(self, connection: Connection[ClientMessage]) -> None:
+        """Dispatch incoming messages until the connection ends."""
+        next_expiry = 0.0
+        try:
+            while not self._closed:
+                for message in connection.receive():
+                    self._dispatch(message)
+                now = clock.monotonic()
+                if now >= next_expiry:
+                    self._expire()
+                    next_expiry = now + EXPIRY_INTERVAL
+        except (OSError, TransportError) as error:
+            logger.debug("the connection to %s has ended: %s", self.target, error)
+        finally:
+            connection.release()
+
+    def _dispatch(self, message: ClientMessage) -> None:
+        if type(message) is Outcomes:
+            with self._lock:
+                proposal = self._proposals.get(message.request_id)
+                if proposal is None:
+                    return
+                outcomes = [each for each in message.outcomes if proposal.payloads.pop(each.key, None) is not None]
+                self._waiting -= len(outcomes)
+                if not proposal.payloads:
+                    del self._proposals[message.request_id]
+            if proposal.in_doubt:  # only this thread changes that
+                not_done = NOT_PROPOSED, REFUSED
+                outcomes = [Outcome(o.key, UNKNOWN, 0, o.result) if o.status in not_done else o for o in outcomes]
+            if outcomes:
+                call(proposal.done, outcomes)
+        elif type(message) is RequestAnswer:
+            with self._lock:
+                request = self._requests.pop(message.request_id, None)
+            if request is not None:
+                call(request.done, message)
+        else:
+            raise FrameRefused(f"{type(message).__name__} must not be sent by a node", BAD_FRAME)
+
+    def _lose_connection(self) -> None:
+        """Fail the requests that do not wait. Everything else is resent over the next connection."""
+        with self._lock:
+            self._connection = None
+            self._something_to_send.notify_all()
+            lost = [request_id for request_id, request in self._requests.items() if request.message is None]
+            requests = [self._requests.pop(request_id) for request_id in lost]
+        end((), requests)
+
+    def _resend(self, connection: Connection[ClientMessage]) -> None:
+        """Send every proposal without an outcome, in the order in which they were made, and the waiting requests."""
+        now = clock.monotonic()
+        with self._lock:
+            for proposal in self._proposals.values():
+                proposal.in_doubt |= proposal.sent
+            again = {key: each.again(now) for key, each in self._requests.items() if each.message is not None}
+            unsent = [each for each in self._outgoing if type(each) is Request and each.request_id not in again]
+            self._outgoing = [proposal.again(request_id, now) for request_id, proposal in self._proposals.items()]
+            self._outgoing += [*unsent, *again.values()]
+            self._sending = 0
+            self._use(connection)
+            self._something_to_send.notify()
+
+    # Timeouts and shutdown
+
+    def _expire(self) -> None:
+        """Fail the unanswered proposals and requests whose deadline has passed."""
+        now = clock.monotonic()
+        with self._lock:
+            limit = now - (GRACE if self._connection is not None else 0.0)
+            late = {request_id for request_id, proposal in self._proposals.items() if proposal.deadline <= limit}
+            proposals = [self._proposals.pop(request_id) for request_id in late]
+            self._waiting -= sum(len(proposal.payloads) for proposal in proposals)
+            overdue = {request_id for request_id, request in self._requests.items() if request.deadline <= limit}
+            requests = [self._requests.pop(request_id) for request_id in overdue]
+            late |= overdue
+            self._outgoing = [message for message in self._outgoing if message.request_id not in late]
+        end(proposals, requests, unreachable(self.target) if self._connection is None else LOST.text)
+
+    def _has_ended(self) -> bool:
+        """Return whether the reader stops because nothing is outstanding. A later call starts a new reader."""
+        with self._lock:
+            is_awaited = self._proposals or any(each.message is not None for each in self._requests.values())
+            if is_awaited and not self._closed:
+                return False
+            self._reader = None
+            proposals, self._proposals = self._proposals, {}
+            requests, self._requests = self._requests, {}
+            self._outgoing = []
+            self._waiting = 0
+        end(proposals.values(), requests.values())
+        return True
+
+
+_clients: weakref.WeakSet[NodeClient] = weakref.WeakSet()  # all of this process; each adds itself
+
+
+def _after_fork_in_child() -> None:
+    """A connection belongs to the parent, and the parent's threads do not exist here."""
+    for client in list(_clients):
+        if client._connection is not None:
+            client._connection.abandon()
+        client._reset()
+
+
+forks.in_child(_after_fork_in_child)

@@ -1,0 +1,88 @@
+"""The calls of a NodeClient that wait for the node's answer, and how they end without one."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.exceptions import HandshakeRefused, NodeUnavailable
+from raftlog.raft.server.ports import UNKNOWN, Done, Outcome, not_proposed
+from raftlog.raft.transport.client_messages import Propose, Request, RequestAnswer
+from raftlog.raft.transport.close_codes import GOING_AWAY, TIMEOUT
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.transport")
+
+# Substitutes for an answer that the node did not send.
+LOST: Final = RequestAnswer(
+    0, b"", "NodeUnavailable", "the connection to the node was lost, or it gave no answer. Try again"
+)
+
+
+class Proposal(msgspec.Struct):
+    """A Propose that is still missing outcomes. Protected by the client's lock."""
+
+    payloads: dict[bytes, bytes]  # those without an outcome, by payload[KEY]
+    deadline: float
+    done: Done
+    sent: bool = False  # whether the node may have it
+    # An earlier copy was sent over a lost connection and may be in the log. "Not proposed" and "refused" then only
+    # describe the newer copy, and the proposal's outcome is unknown.
+    in_doubt: bool = False
+
+    def again(self, request_id: int, now: float) -> Propose:
+        """Return the message to send over a new connection."""
+        return Propose(request_id, max(self.deadline - now, 0.0), list(self.payloads.values()))
+
+
+class PendingRequest(NamedTuple):
+    """An unanswered Request. `done` is called once, from any thread, with the answer or a substitute."""
+
+    done: Callable[[RequestAnswer], None]
+    deadline: float
+    # The message, if it waits for the node and is resent over each new connection. Otherwise it ends with this one.
+    message: Request | None = None
+
+    def again(self, now: float) -> Request:
+        """Return the message to resend. Its "timeout" argument, if any, is cut to the time that is left."""
+        assert self.message is not None
+        arguments = self.message.arguments
+        if "timeout" in arguments:
+            arguments = arguments | {"timeout": min(arguments["timeout"], max(self.deadline - now, 0.0))}
+        return msgspec.structs.replace(self.message, arguments=arguments)
+
+
+def may_be_restarting(error: BaseException) -> bool:
+    """Return whether waiting could cure this failure to connect, unlike a wrong secret or a missing permission."""
+    if isinstance(error, HandshakeRefused):
+        return error.code in (GOING_AWAY, TIMEOUT)
+    return not isinstance(error, PermissionError)
+
+
+def unreachable(target: str) -> str:
+    """Return the message for a call that waited for its node in vain."""
+    return f"the node at {target} cannot be reached. Start it with `manage.py raft run`, or see `manage.py raft status`"
+
+
+def end(proposals: Iterable[Proposal], requests: Iterable[PendingRequest], why: str = LOST.text) -> None:
+    """Answer the callers on the node's behalf. The client's lock must not be held."""
+    for request in requests:
+        call(request.done, msgspec.structs.replace(LOST, text=why))
+    for proposal in proposals:
+        if proposal.sent:
+            call(proposal.done, [Outcome(key, UNKNOWN, 0, b"") for key in proposal.payloads])
+        else:
+            call(proposal.done, [not_proposed(key, NodeUnavailable, why) for key in proposal.payloads])
+
+
+def call(done: Callable[[Any], None], argument: Any) -> None:
+    try:
+        done(argument)
+    except Exception:  # one failing callback must not keep other callers from their answers
+        logger.exception(
+            "a callback failed. This is a bug in raftlog: report it with the traceback",
+            extra=log_fields("callback_failed"),
+        )

@@ -1,0 +1,62 @@
+"""The messages between a client and a node.
+
+Proposals have their own message types because they are frequent. Everything else is a named Request, so adding a
+request does not require a new type.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.exceptions import RaftlogError
+from raftlog.raft.server.ports import Outcome
+from raftlog.raft.transport.frames import Codec
+
+
+class Propose(msgspec.Struct, array_like=True, frozen=True, tag="p"):
+    """Propose `payloads`. Answered by Outcomes until each payload has one. `timeout` is in seconds."""
+
+    request_id: int
+    timeout: float
+    payloads: list[bytes]
+
+
+class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):
+    """A named request, such as "status". The node responds with one RequestAnswer."""
+
+    request_id: int
+    name: str
+    arguments: dict[str, Any]
+
+
+class Outcomes(msgspec.Struct, array_like=True, frozen=True, tag="o"):
+    """The outcomes of some of the payloads of a Propose."""
+
+    request_id: int
+    outcomes: list[Outcome]
+
+
+class RequestAnswer(msgspec.Struct, array_like=True, frozen=True, tag="a"):
+    """`result` is msgpack. If the request failed, `error` is the exception's class name and `text` its message."""
+
+    request_id: int
+    result: bytes
+    error: str = ""
+    text: str = ""
+
+
+class RequestFailed(RaftlogError):
+    """The node could not answer the request `name`. `error` is the class name of the node's exception."""
+
+    def __init__(self, name: str, error: str, text: str) -> None:
+        self.error, self.text = error, text
+        super().__init__(f"the node could not answer {name!r}: {error}: {text}")
+
+
+# One union for both directions. The receiver checks that the sender may send such a message.
+ClientMessage = Propose | Request | Outcomes | RequestAnswer
+
+CLIENT_CODEC: Final[Codec[ClientMessage]] = Codec(ClientMessage)
+MAX_WAITING_PROPOSALS: Final = 65_536  # a node or client with this many pending proposals raises Overloaded

@@ -1,0 +1,111 @@
+"""An outgoing connection: a WebSocket to another host, or the Unix socket of this host's node."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import struct
+from collections.abc import Callable
+from typing import Final, TypeAlias, TypeVar
+
+from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
+from raftlog.raft.server.lease_page import LeasePage
+from raftlog.raft.transport.framing import WebSocketClient
+from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello
+from raftlog.raft.transport.message_socket import SEND_TIMEOUT, MessageSocket
+from raftlog.raft.transport.streams import RECEIVE_BYTES, Target, TlsWire, block_by_slices, connect_socket
+from raftlog.utils import clock
+
+T = TypeVar("T")
+ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
+_DESCRIPTOR: Final = struct.Struct("i")
+
+
+class Connection(MessageSocket[T]):
+    """Call open() once, then send() and receive(). Any thread may call close() at any time."""
+
+    def __init__(
+        self, address: str, handshake: ClientHandshake[T], client_tls: ClientTls, send_timeout: float = SEND_TIMEOUT
+    ) -> None:
+        """`client_tls` is only called for a wss:// address. Raises ValueError if `address` cannot be parsed."""
+        super().__init__(None, send_timeout)
+        self._target = Target.parse(address)
+        self._url = self._target.url(handshake.path)
+        self._handshake = handshake
+        self._client_tls = client_tls
+        # A node on this host passes it with its first answer (rule: read leases).
+        self.lease_page: LeasePage | None = None
+
+    def open(self, timeout: float) -> RemoteHello:
+        """Connect and authenticate. On failure, close the connection and raise TransportError or OSError."""
+        deadline = clock.monotonic() + timeout
+        timeout_message = (
+            f"no answer within the time limit of {timeout:g} s from {self._url}. "
+            "Check whether that node hangs, or its host is overloaded"
+        )
+        try:
+            self._socket = self._connect(deadline)
+            tls = None
+            if self._target.scheme == "wss":
+                tls = TlsWire(self._client_tls(), self._target.host)
+                try:
+                    tls.handshake(self._socket, deadline)
+                except TimeoutError as error:  # the kernel has accepted the connection, but the process is silent
+                    raise TransportError(timeout_message) from error
+            block_by_slices(self._socket)
+            if self._target.scheme != "unix":
+                self._upgrade(tls, deadline, timeout_message)
+            self._is_connected = True
+            self._send_frames(self._handshake.hello())
+            return self.authenticate(self._handshake, deadline, timeout_message)
+        except BaseException as error:
+            if self._is_connected and isinstance(error, HandshakeRefused | FrameRefused):
+                self.close(error.code, str(error))
+            self.release()
+            raise
+
+    def _receive_bytes(self, sock: socket.socket) -> bytes:
+        if self.lease_page is not None or self._target.scheme != "unix":
+            return sock.recv(RECEIVE_BYTES)
+        space, flags = socket.CMSG_SPACE(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
+        data, ancillary, _, _ = sock.recvmsg(RECEIVE_BYTES, space, flags)
+        for _, _, descriptors in ancillary:
+            for (descriptor,) in _DESCRIPTOR.iter_unpack(descriptors):
+                try:
+                    if self._session is not None:  # otherwise the sender has not proved that it is the node
+                        self.lease_page = LeasePage(descriptor)
+                finally:
+                    os.close(descriptor)
+        return data
+
+    def _upgrade(self, tls: TlsWire | None, deadline: float, timeout_message: str) -> None:
+        self._framing = websocket = WebSocketClient(self._url, tls)
+        self._send_frames()  # the HTTP request
+        try:
+            while websocket.is_connecting:
+                self._read_before(deadline, timeout_message)
+        except HandshakeRefused:
+            raise
+        except TransportError as error:
+            raise TransportError(
+                f"{self._url} did not accept a WebSocket and may not be a raftlog node: {error}. "
+                "Check the port and the scheme (ws:// or wss://) of the address"
+            ) from error
+
+    def _connect(self, deadline: float) -> socket.socket:
+        """Give each address a share of the remaining time, so that an unresponsive one cannot use it all up."""
+        error: OSError | None = None
+        addresses = self._target.sockets()
+        for tried, (family, address) in enumerate(addresses):
+            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # where close() can find it
+            if self._closed:
+                raise TransportError("closed while connecting")
+            now = clock.monotonic()
+            try:
+                connect_socket(sock, address, now + (deadline - now) / (len(addresses) - tried))
+                return sock
+            except OSError as failure:
+                sock.close()
+                error = failure
+        raise error or TransportError(f"{self._url} has no address. Check the host name and its DNS record")

@@ -1,0 +1,85 @@
+"""The outgoing connection to one peer (runtime.ports.PeerChannel).
+
+Errors suggest no remedy, because raft/server/peer.py reconnects automatically.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from raftlog.exceptions import FrameRefused, TransportError
+from raftlog.raft.server.ports import PeerMessage
+from raftlog.raft.transport.connection import ClientTls, Connection
+from raftlog.raft.transport.frames import PEER_CODEC, check_ends
+from raftlog.raft.transport.handshake import PEER, ClientHandshake, Identity, RemoteHello
+from raftlog.raft.transport.message_socket import SEND_TIMEOUT
+
+CONNECT_TIMEOUT: Final = 2.0  # seconds, for connecting and the handshake together
+
+
+@dataclass(eq=False)
+class WebSocketPeerChannel:
+    """A PeerChannel over WebSocket. The callbacks run on the thread that calls connect() and receive()."""
+
+    peer_id: str
+    # Called by each connect(), because addresses can change. It may raise TransportError.
+    address: Callable[[], str]
+    identity: Identity
+    client_tls: ClientTls = ssl.create_default_context
+    connect_timeout: float = CONNECT_TIMEOUT
+    send_timeout: float = SEND_TIMEOUT
+    # Called once the peer is authenticated. It may still refuse this node.
+    on_proved: Callable[[RemoteHello], None] = lambda remote: None
+    # Called with the peer's description of itself, before anything is sent to it.
+    on_hello: Callable[[RemoteHello], None] = lambda remote: None
+    # Called with the close code, reason and peer when this side refuses a frame.
+    on_refused: Callable[[int, str, str], None] = lambda code, reason, peer: None
+    # Called once the connection has ended.
+    on_lost: Callable[[], None] = lambda: None
+    # The newest connection, even if it was closed or its handshake failed. Changes: connect().
+    _connection: Connection[PeerMessage] | None = field(default=None, init=False)
+
+    def connect(self) -> None:
+        """Connect and authenticate. Raises OSError or TransportError, including HandshakeRefused."""
+        address = self.address()
+        handshake = ClientHandshake(
+            self.identity, PEER, PEER_CODEC, recipient=self.peer_id, found_at=address, on_proved=self.on_proved
+        )
+        try:
+            self._connection = Connection(address, handshake, self.client_tls, self.send_timeout)
+        except ValueError as error:
+            raise TransportError(f"address of {self.peer_id}: {error}") from error
+        self.on_hello(self._connection.open(self.connect_timeout))
+
+    def receive(self) -> Sequence[PeerMessage]:
+        connection = self._newest()
+        try:
+            messages = connection.receive()
+            check_ends(messages, self.peer_id, self.identity.node_id)
+        except (OSError, TransportError) as error:
+            if isinstance(error, FrameRefused):
+                self.on_refused(error.code, str(error), self.peer_id)
+            connection.release()
+            self.on_lost()
+            raise
+        return messages
+
+    def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]] = tuple) -> None:
+        self._newest().send(messages, urgent)
+
+    def start_sending(
+        self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]] = tuple
+    ) -> Callable[[], None] | None:
+        return self._newest().start_sending(messages, urgent)
+
+    def _newest(self) -> Connection[PeerMessage]:
+        if self._connection is None:
+            raise TransportError(f"not connected to {self.peer_id}")
+        return self._connection
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()

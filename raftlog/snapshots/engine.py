@@ -1,0 +1,52 @@
+"""What snapshots need from a database engine. Each engine's `snapshot` module implements it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Protocol
+
+from django.db import connections
+
+from raftlog.apply.administration import engine_module
+from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader
+from raftlog.snapshots.space import Need, Size
+
+
+class SnapshotEngine(Protocol):
+    """`alias` is that of the replicated database. All functions raise SnapshotError and OSError."""
+
+    def make(self, alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
+        """Copy the database into an empty file. `started` is called with the position before anything is copied."""
+
+    def install(self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
+        """Replace the contents of the database, and return its new position."""
+
+    def replace(
+        self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
+    ) -> Position:
+        """Like install(), on a host whose node is stopped. `move_aside` preserves the old database."""
+
+    def dry_run(
+        self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool
+    ) -> Position:
+        """Restore the snapshot, and discard the result."""
+
+    def make_durable(self, alias: str) -> int:
+        """Sync the database, and return the applied index that would survive a power failure."""
+
+    def estimated_size(self, alias: str) -> Size: ...
+
+    def space_to_install(self, alias: str, size: Size) -> list[Need]: ...
+
+    def vacuum(self, alias: str, on_progress: Progress) -> tuple[int, int]:
+        """Rewrite the database compactly. Returns its size in bytes before and afterwards."""
+
+    def run_upkeep(self, alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
+        """PostgreSQL: run another host's ANALYZE or VACUUM. `meanwhile` is called now and then, and may raise."""
+
+
+def snapshot_engine(alias: str) -> SnapshotEngine:
+    engine: SnapshotEngine = engine_module(connections[alias].vendor, "snapshot")
+    return engine

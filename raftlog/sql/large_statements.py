@@ -1,0 +1,125 @@
+"""Decides from its text whether a statement gives the same rows in whatever order a host visits them.
+
+A statement that changes many rows is replicated as SQL if every host is sure to get the same result, and otherwise as
+rows (rule: large statements). Hosts may choose different query plans, and store their rows in different orders. Each
+backend also asks its database about functions, triggers and tables (replayable.py).
+
+Everything here is stateless. Whatever is not recognized counts as depending on the order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE
+from raftlog.sql.tokens import TokenKind, Words
+
+LARGE_ROWS: Final = 10_000  # a statement that changes more rows is large
+AGGREGATES: Final = frozenset({"COUNT", "MIN", "MAX"})  # a sum of floats depends on the order
+OPERATIONS: Final = {"INSERT": INSERT, "UPDATE": UPDATE, "DELETE": DELETE}
+
+_NEVER: Final = frozenset({"WITH", "OVER", "RETURNING", "CONFLICT", "TABLESAMPLE", "FETCH", "OFFSET", "COLLATE"})
+_NOT_AT_TOP: Final = frozenset({"LIMIT", "GROUP", "DISTINCT", "UNION", "INTERSECT", "EXCEPT", "USING"})
+
+FindTable = Callable[[str], TableSchema | None]
+
+
+def may_be_large(words: Words) -> bool:
+    """Return whether this is an UPDATE, DELETE or INSERT … SELECT whose form allows it to be replicated as SQL."""
+    return (
+        words[0] in OPERATIONS
+        and words[1] != "OR"
+        and (words[0] != "INSERT" or any(words[position] == "SELECT" for position in words.at_top()))
+        and not words.has(_NEVER)
+    )
+
+
+def proved_columns(words: Words, target: TableSchema, find: FindTable) -> list[int] | None:
+    """Return the columns whose checksum proves the result, or None if the result may depend on the order of rows."""
+    at_top = {words[position] for position in words.at_top()}
+    if target.hidden_key or at_top & _NOT_AT_TOP or (words[0] == "UPDATE" and "FROM" in at_top):
+        return None
+    if words.has(("DISTINCT",), ("ON",)) or words.has(("FOR",), ("UPDATE", "SHARE", "KEY", "NO")):
+        return None
+    starts = [position for position in range(len(words)) if words[position] == "(" and words[position + 1] == "SELECT"]
+    if not all(
+        _is_definite(Words(words.tokens[at + 1 : words.behind_parentheses(at) - 1]), words[at - 1], find)
+        for at in starts
+    ):
+        return None
+    if words[0] == "UPDATE":
+        assigned = _assigned(words, target)
+        # Whether `SET position = position + 1` violates a unique index depends on the order.
+        return [*target.key, *assigned] if assigned and target.unique.isdisjoint(assigned) else None
+    return list(target.key if words[0] == "DELETE" else range(len(target.columns)))
+
+
+def _assigned(words: Words, target: TableSchema) -> list[int] | None:
+    """Return the columns that an UPDATE sets, unless a value reads the table, which SQLite has changed in part."""
+    top = list(words.at_top())
+    start = next(position for position in top if words[position] == "SET")
+    stop = next((position for position in top if words[position] == "WHERE"), len(words))
+    name = target.name.rpartition(".")[2].lower()
+    if any(words.text(position) == name and words[position + 1] != "." for position in range(start, stop)):
+        return None
+    positions = {column.lower(): position for column, position in target.positions.items()}
+    named = [words.text(at + 1) for at in top if at == start or (start < at < stop and words[at] == ",")]
+    is_clear = len(positions) == len(target.columns) and positions.keys() >= set(named)
+    return [positions[column] for column in named] if is_clear else None
+
+
+def _is_definite(query: Words, before: str, find: FindTable) -> bool:
+    """Return whether a subquery gives its statement the same answer in any order. `before` is the word before it."""
+    top = {query[position]: position for position in reversed(list(query.at_top()))}
+    if before == "EXISTS":
+        return True
+    if "FROM" not in top or top.keys() & {"UNION", "INTERSECT", "EXCEPT"}:
+        return False
+    after_call = query.behind_parentheses(2)
+    is_aggregate = query[1] in AGGREGATES and top["FROM"] == after_call + (2 if query[after_call] == "AS" else 0)
+    if before == "IN" and "LIMIT" not in top and (is_aggregate or "GROUP" not in top):
+        return True
+    if is_aggregate and "GROUP" not in top:
+        return True
+    # It must select at most one row: FROM table alias WHERE alias.column = (value), as Django writes it.
+    at = top["FROM"]
+    if (
+        query[at + 3] != "WHERE"
+        or query.text(at + 4) != query.text(at + 2)
+        or (query[at + 5], query[at + 7]) != (".", "=")
+    ):
+        return False
+    column, end = query.text(at + 6), query.behind_parentheses(at + 8)
+    if is_aggregate:
+        grouping = ["group", "by", query.text(at + 2), ".", column]
+        return [query.text(end + n) for n in range(5)] == grouping and query[end + 5] in ("", "ORDER", "LIMIT")
+    table = find(name_at(query, at + 1))
+    is_key = table is not None and not table.hidden_key and [table.columns[n].lower() for n in table.key] == [column]
+    return is_key and end > at + 8 and (end == len(query) or query[end] in ("ORDER", "LIMIT"))
+
+
+def name_at(words: Words, position: int) -> str:
+    """Return a name as written if it is quoted, and otherwise in lowercase."""
+    is_quoted = position < len(words) and words.tokens[position].kind == TokenKind.NAME
+    return words.tokens[position].text if is_quoted else words.text(position)
+
+
+def with_clock_read(sql: str, words: Words, calls: Iterator[range], literal: Callable[[str], str]) -> str:
+    """Return the statement with the origin's time in it.
+
+    Args:
+        calls: The token positions of each expression that gives the current time, in order.
+        literal: Evaluates such an expression, and returns its value as SQL.
+    """
+    values: dict[str, str] = {}
+    last = next(token for token in reversed(words.tokens) if token.text != ";" or token.kind != TokenKind.OTHER)
+    sql = sql[: last.stop]
+    for call in reversed(list(calls)):
+        start, stop = words.tokens[call[0]].start, words.tokens[call[-1]].stop
+        if words[call[0] - 1] != ".":
+            text = sql[start:stop]
+            values[text] = values.get(text) or literal(text)
+            sql = f"{sql[:start]}({values[text]}){sql[stop:]}"
+    return sql

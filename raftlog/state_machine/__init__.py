@@ -1,1 +1,0 @@
-"""The state machine, which applies each committed entry exactly once (paper, Figure 1). Start with apply.py."""

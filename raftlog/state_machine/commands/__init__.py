@@ -1,1 +1,0 @@
-"""Commands: their registry, encoding, context, and how one is run."""

@@ -1,1 +1,0 @@
-"""Applies FILE entries to MEDIA_ROOT, independently of the database (rule: files)."""

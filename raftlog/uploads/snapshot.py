@@ -1,0 +1,261 @@
+"""The replicated files in a snapshot, exactly as they were at the snapshot's index (rule: files).
+
+The attachment is a sequence of frames, each a length and that many bytes. It has three lists, each ended by an empty
+frame: the catalog's results, its files, and their contents. A content is a header and its chunks, ended in the same
+way. Unlike a tar file, this can hold a file whose size changes while it is read.
+
+Any process may pack, while the node applies entries. Only a stopped node, or the node itself, may unpack or adopt.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import io
+import logging
+import os
+import sqlite3
+import stat
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import IO, Any, Final, NamedTuple
+
+import msgspec
+from django.conf import settings
+
+from raftlog.exceptions import SnapshotError
+from raftlog.uploads.catalog import has_catalog, locked, open_catalog
+from raftlog.uploads.change import CHUNK_BYTES, MAX_NAME_BYTES, TEMPORARY, name_error
+from raftlog.uploads.media import Media, is_configured, is_placeholder, local_storages
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.snapshots")
+
+MIN_LOST_FILES: Final = 3
+# The last column is the name under which an unfinished upload has been saved since.
+_FILES_AT: Final = (
+    "SELECT content, iif(placed <= ?1, name, NULL), size, began_at, iif(placed <= ?1, placed, NULL), name FROM files "
+    "WHERE coalesce(content, placed) <= ?1 AND (removed IS NULL OR removed > ?1) ORDER BY name"
+)
+_decode_header = msgspec.msgpack.Decoder(tuple[int, bytes | None, int, int]).decode  # content, name, mode, mtime
+
+
+@contextlib.contextmanager
+def _catalog_of(media: Media) -> Iterator[sqlite3.Connection]:
+    """Yield the catalog inside a transaction. Raises SnapshotError, OSError."""
+    try:
+        with contextlib.closing(open_catalog(media)) as catalog, catalog:
+            catalog.execute("BEGIN")
+            yield catalog
+    except sqlite3.Error as error:
+        raise SnapshotError(f"the catalog of files in {media.directory} cannot be used: {error}") from error
+
+
+def contents_kept(data_dir: Path) -> contextlib.AbstractContextManager[None]:
+    """Keep the node from freeing deleted files. Enter this before the snapshot's transaction begins."""
+    return locked(data_dir, fcntl.LOCK_SH) if os.access(data_dir, os.R_OK) else contextlib.nullcontext()
+
+
+def total_bytes(data_dir: Path) -> int:
+    if not has_catalog(data_dir):
+        return 0
+    with _catalog_of(Media(data_dir, settings.MEDIA_ROOT)) as catalog:
+        return int(catalog.execute("SELECT total(size) FROM files WHERE removed IS NULL").fetchone()[0])
+
+
+def describe_loss(media: Media) -> str:
+    """Return a sentence if this host has lost its MEDIA_ROOT, or else "". Raises SnapshotError, OSError.
+
+    A few missing files do not count, because applications remove some by their paths.
+    """
+    if not has_catalog(media.directory.parent):
+        return ""
+    with _catalog_of(media) as catalog:
+        oldest = (
+            "SELECT name FROM files WHERE content AND name IS NOT NULL AND removed IS NULL ORDER BY content LIMIT 100"
+        )
+        names = [name for (name,) in catalog.execute(oldest)]
+    if len(names) < MIN_LOST_FILES or any(map(media.mode_of, names)):
+        return ""
+    return (
+        f"{media.root} lacks all of the cluster's {len(names)} oldest files, such as {os.fsdecode(names[0])!r}. Stop "
+        "the node, and put that directory back or run `manage.py raft repair --database --from-peers`. If they were "
+        "removed on purpose, delete them through the storage"
+    )
+
+
+class FilesSection(NamedTuple):
+    """The `size` bytes of a snapshot, from `offset`, that have the files as of entry `log_index`."""
+
+    log_index: int
+    offset: int
+    size: int  # 0 if there have never been any files
+
+
+# Packing
+
+
+def pack_files(media: Media, index: int, file: IO[bytes]) -> None:
+    """Append the files as of `index` to `file`, unless there have never been any. Raises SnapshotError, OSError."""
+    if not has_catalog(media.directory.parent):
+        return
+    if loss := describe_loss(media):
+        raise SnapshotError(loss)
+    file.seek(0, io.SEEK_END)
+    encode = msgspec.msgpack.encode
+    with _catalog_of(media) as catalog:
+        [(horizon,)] = catalog.execute("SELECT horizon FROM position")
+        if index < horizon:
+            raise SnapshotError(
+                f"the database is at entry {index}, but this host has its files only from entry {horizon} on. Run the "
+                "node until it has caught up, and try again"
+            )
+        _write_list(file, map(encode, catalog.execute("SELECT * FROM results WHERE entry <= ?", [index])))
+        rows = partial(catalog.execute, _FILES_AT, [index])
+        _write_list(file, (encode([*row[:5], media.mode_of(row[1]) if row[0] is None else 0]) for row in rows()))
+        for content, name, *_, latest_name in rows():
+            if content is not None and (source := media.open(content, latest_name)):
+                with source:
+                    found = os.fstat(source.fileno())
+                    _write(file, encode([content, name, found.st_mode, found.st_mtime_ns]))
+                    _write_list(file, iter(partial(source.read, CHUNK_BYTES), b""))
+            elif content is not None:
+                text = "%s was removed from this host without the storage, and is missing from the snapshot"
+                path = media.path(latest_name) if latest_name else media.contents / str(content)
+                logger.warning(text, path, extra=log_fields("file_missing", about=str(path)))
+        _write(file, b"")
+
+
+def _write(file: IO[bytes], frame: bytes) -> None:
+    file.write(len(frame).to_bytes(4, "big"))
+    file.write(frame)
+
+
+def _write_list(file: IO[bytes], frames: Iterable[bytes]) -> None:
+    for frame in frames:
+        _write(file, frame)
+    _write(file, b"")
+
+
+# Unpacking
+
+
+def unpack_files(media: Media, path: Path, section: FilesSection, *, had_files: bool) -> None:
+    """Make MEDIA_ROOT and the catalog those of a verified snapshot. Raises SnapshotError, OSError; repeat it then.
+
+    Nothing happens if neither the snapshot nor this host (`had_files`) has ever had replicated files.
+    """
+    if not (section.size or had_files):
+        return
+    with locked(media.directory.parent, fcntl.LOCK_EX), path.open("rb") as file, _catalog_of(media) as catalog:
+        check_root(media)
+        file.seek(section.offset)
+
+        def frames() -> Iterator[bytes]:
+            return iter(lambda: file.read(int.from_bytes(file.read(4), "big")) if section.size else b"", b"")
+
+        def rows() -> Iterator[Any]:
+            return map(msgspec.msgpack.decode, frames())
+
+        _start_over(catalog, section.log_index)
+        catalog.executemany("INSERT INTO results VALUES (?, ?, ?, ?, ?)", rows())
+        directories = []
+        for *row, mode in rows():
+            if row[1] is not None and name_error(row[1]):
+                raise SnapshotError(f"{row[1]!r} in {path} is not a name under MEDIA_ROOT: use another snapshot")
+            catalog.execute("INSERT INTO files VALUES (?, ?, ?, ?, ?, NULL)", row)
+            if row[0] is None:
+                directories.append((row[1], mode or None))
+        _remove_others(media, catalog)
+        for name, mode in directories:
+            media.make_directory(name, mode, is_new=True)
+        _unpack_contents(media, catalog, frames)
+
+
+def _unpack_contents(media: Media, catalog: sqlite3.Connection, frames: Callable[[], Iterator[bytes]]) -> None:
+    for left in media.contents.iterdir():
+        left.unlink()
+    for content, name, mode, modified in map(_decode_header, frames()):
+        media.write(content, 0, frames(), mode, modified)
+        if name is not None and _is_directory(catalog, "files", name) is False:
+            media.place(content, name, replaces=_is_directory(catalog, "old", name) is False)
+            (media.contents / str(content)).unlink()
+
+
+def _start_over(catalog: sqlite3.Connection, index: int) -> None:
+    catalog.execute("UPDATE position SET applied = ?1, horizon = ?1", [index])
+    catalog.execute("CREATE TEMP TABLE old (name blob PRIMARY KEY, content, removed)")
+    catalog.execute("INSERT INTO old SELECT name, content, NULL FROM files WHERE name IS NOT NULL AND removed IS NULL")
+    catalog.execute("DELETE FROM files")
+    catalog.execute("DELETE FROM results")
+
+
+def _is_directory(catalog: sqlite3.Connection, table: str, name: bytes) -> bool | None:
+    """Return None if `table` does not have the name."""
+    rows = catalog.execute(f"SELECT content FROM {table} WHERE name = ? AND removed IS NULL", [name]).fetchall()
+    return rows[0][0] is None if rows else None
+
+
+def _remove_others(media: Media, catalog: sqlite3.Connection) -> None:
+    """Delete what the cluster has deleted, and move aside what it never had, except for links and placeholders."""
+    emptied = []
+    for name, found in media.walk():
+        is_directory = stat.S_ISDIR(found.st_mode)
+        if _is_directory(catalog, "files", name) == is_directory:
+            continue
+        if is_directory:
+            emptied.append(name)
+        elif _is_directory(catalog, "old", name) is False or _is_temporary(name):
+            media.remove(name)
+        elif not (stat.S_ISLNK(found.st_mode) or is_placeholder(name)):
+            media.move_aside(name)
+    for name in reversed(emptied):
+        media.remove(name)
+
+
+def _is_temporary(name: bytes) -> bool:
+    return os.path.basename(name).startswith(TEMPORARY.encode())
+
+
+def check_root(media: Media) -> None:
+    """Create MEDIA_ROOT. Raises OSError unless the node can use it, and it holds nothing else of the project's."""
+    media.make_root()
+    root = media.root.resolve()
+    if not os.access(root, os.R_OK | os.W_OK | os.X_OK):
+        raise PermissionError(f"this user cannot write to MEDIA_ROOT, {root}: give it to the user that runs the node")
+    databases = [each.get("NAME", "") for each in settings.DATABASES.values() if "lite" in each.get("ENGINE", "")]
+    others = [each.location for each in local_storages() if not hasattr(each, "is_replicated") and each.base_location]
+    for path in (media.directory.parent, *filter(os.path.isfile, databases), *(others if is_configured() else ())):
+        if Path(path).resolve().is_relative_to(root):
+            raise OSError(
+                f"MEDIA_ROOT, {root}, contains {path}, which belongs to DATA_DIR, DATABASES or another of STORAGES. "
+                "Move that elsewhere, so that MEDIA_ROOT holds only uploaded files that are replicated"
+            )
+
+
+# Adopting
+
+
+def existing_files(media: Media) -> Iterator[tuple[bytes, os.stat_result]]:
+    """Yield what is in MEDIA_ROOT, except links to files. Raises SnapshotError if it cannot be replicated, OSError."""
+    for name, found in media.walk():
+        if _is_temporary(name) or (stat.S_ISLNK(found.st_mode) and not media.path(name).is_dir()):
+            continue
+        if name_error(name):
+            raise SnapshotError(f"{media.path(name)} has a name of more than {MAX_NAME_BYTES} bytes: rename it")
+        if not (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
+            raise SnapshotError(
+                f"{media.path(name)} is a symbolic link to a directory or a special file, which cannot be replicated: "
+                "replace it with a copy, or remove it"
+            )
+        yield name, found
+
+
+def adopt_files(media: Media, index: int) -> None:
+    """Make what is in MEDIA_ROOT the cluster's files at `index`. Raises SnapshotError, OSError."""
+    with _catalog_of(media) as catalog:
+        _start_over(catalog, index)
+        for number, (name, found) in enumerate(existing_files(media), 1):
+            content, size = (None, 0) if stat.S_ISDIR(found.st_mode) else (-number, found.st_size)
+            catalog.execute("INSERT INTO files VALUES (?, ?, ?, 0, ?, NULL)", (content, name, size, index))

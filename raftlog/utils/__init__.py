@@ -1,0 +1,1 @@
+"""Helpers that every other package may use: the clock, forks, logging and redaction."""

@@ -1,0 +1,182 @@
+"""A node of one server without Raft: proposals become entries at once, applied by a thread of its own."""
+
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import msgspec
+from django.db import connections
+
+from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
+from raftlog.client.node_log import log_for
+from raftlog.commands.registry import registry
+from raftlog.conf import load_settings
+from raftlog.exceptions import NodeUnavailable
+from raftlog.raft.consensus.entries import COMMAND, KEY
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
+from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome
+from tests.apply.log import START, batch, configuration
+from tests.apply.machines import new_machine
+from tests.apply.primary import run_queue
+
+
+class OneNode:
+    """Implements ports.Proposer over a DatabaseStateMachine. Tests switch faults on."""
+
+    def __init__(self, commands=registry) -> None:
+        self.machine = new_machine("default", commands=commands)  # only `_thread` calls it
+        self._commands = commands
+        self._runner: ThreadPoolExecutor | None = None  # runs the queued commands, once this node is the primary
+        self._runs: list = []  # its futures
+        self._waiting: dict = {}  # the `done` of each queued command, by key
+        self.log_time = START  # of the next entries; tests move it on
+        # What this node was asked: payloads, write locks as (key, is_schema_lock), and the keys of released ones.
+        self.proposed: list[bytes] = []
+        self.write_locks: list[tuple[bytes, bool]] = []
+        self.released: list[bytes] = []
+        self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was drawn
+        self._allocating = threading.Lock()
+        # Faults. Each takes the payloads of one proposal and says whether it strikes.
+        self.unavailable = False
+        self.lose_answer = lambda payloads: False  # applied, but the caller hears nothing
+        self.answer_unknown = lambda payloads: False  # not applied; the caller hears "unknown"
+        self.refuse = lambda payloads: ""  # not proposed, with this exception's name
+        self.silent = False  # reads are never answered
+        # The answer to a read: (index, error). A real node has applied at least its configuration.
+        self.confirms = lambda: (max(self.machine.last_applied, 1), "")
+        self.reads = 0
+        self.hold = False  # keep proposals until release()
+        self.held: list = []  # the proposals that are kept: (payloads, done)
+        # For `_thread`: a proposal, a function to call, an event to set, or None, which ends the thread.
+        self._work: queue.Queue = queue.Queue()
+        self._thread = threading.Thread(target=self._main, name="one-node")
+        self._thread.start()
+
+    def become_primary(self, after_epoch: int = 0) -> None:
+        """On raftlog's PostgreSQL engine, no transaction or command runs before this."""
+        write_set = WriteSet(
+            FORMAT, 0, CHANGES_PRIMARY, [], [Primary(load_settings().node_id, "", after_epoch)], [], []
+        )
+        log_for("default").commit(write_set, encode_write_set(write_set), None, None)
+        self.epoch = self.machine.last_applied
+        self._runner = self._runner or ThreadPoolExecutor(1, "commands")
+
+    def propose(self, payloads, timeout, done):
+        if self.unavailable:
+            raise NodeUnavailable("the node is not there")
+        self.proposed += payloads
+        if self.hold:
+            self.held.append((payloads, done))
+        else:
+            self._work.put((payloads, done))
+
+    def release(self, *, twice: bool = False) -> None:
+        held, self.held, self.hold = self.held, [], False
+        for payloads, done in held:
+            self._work.put((payloads, done))
+            if twice:  # as if a change of leader had left two copies in the log
+                self._work.put((payloads, lambda outcomes: None))
+
+    def is_being_applied(self, key, timeout):
+        return False
+
+    def read_lease(self):
+        return None
+
+    def read(self, timeout, done, accepts_lease=False):
+        """Confirm a read at once, at the last applied entry."""
+        if self.unavailable:
+            raise NodeUnavailable("the node is not there")
+        self.reads += 1
+        if not self.silent:
+            done(*self.confirms())
+
+    def claim_write_lock(self, claim):
+        """Grant the write lock at once. Without a leader, nobody holds other proposals back."""
+        if self.unavailable:
+            raise NodeUnavailable("the node is not there")
+        if not claim.granted_at:
+            self.write_locks.append((claim.key, claim.is_schema_lock))
+        return ClaimAnswer(ClaimStatus.HELD, 1, is_fresh=True)
+
+    def allocate_keys(self, draw, timeout):
+        with self._allocating:
+            first = max(draw.counter, self._sequences.get((draw.table, draw.epoch), 0)) + 1
+            self._sequences[draw.table, draw.epoch] = first + draw.count - 1
+        return AllocatedKeys(first, 1)
+
+    def release_write_lock(self, key):
+        self.released.append(key)
+
+    def status(self):
+        return {}
+
+    def stop(self) -> None:
+        if self._runner is not None:
+            self._runner.submit(connections.close_all)
+            self._runner.shutdown()
+        self._work.put(None)
+        self._thread.join(10)
+        assert not self._thread.is_alive()
+        for run in self._runs:
+            run.result()
+
+    def settle(self) -> None:
+        """Wait until all that was proposed is applied."""
+        reached = threading.Event()
+        self._work.put(reached)
+        assert reached.wait(10)
+        if self._runner is not None:
+            self._runner.submit(int).result(10)
+
+    def call(self, function):
+        """Run the function in the thread that applies entries, and return its result."""
+        answer: queue.Queue = queue.Queue()
+        self._work.put(lambda: answer.put(function()))
+        return answer.get(timeout=20)
+
+    def restart(self) -> None:
+        """Act as if the node's process had ended and started again."""
+
+        def again():
+            self.machine.close()
+            self.machine = new_machine("default", commands=self._commands)
+
+        self.call(again)
+
+    def _main(self) -> None:
+        try:
+            self.machine.apply(batch([configuration()], 1))
+            for work in iter(self._work.get, None):
+                if isinstance(work, threading.Event):
+                    work.set()
+                elif callable(work):
+                    work()
+                else:
+                    self._serve(*work)
+        finally:
+            self.machine.close()
+
+    def _serve(self, payloads, done) -> None:
+        if name := self.refuse(payloads):
+            done(
+                [
+                    Outcome(key=p[KEY], status=NOT_PROPOSED, index=0, result=msgspec.msgpack.encode((name, "as told")))
+                    for p in payloads
+                ]
+            )
+        elif self.answer_unknown(payloads):
+            text = msgspec.msgpack.encode(("OutcomeUnknown", "no answer"))
+            done([Outcome(key=p[KEY], status=UNKNOWN, index=0, result=text) for p in payloads])
+        else:
+            outcomes = self.machine.apply(batch(payloads, self.machine.last_applied + 1, log_time=self.log_time))
+            if self.lose_answer(payloads):
+                done = list
+            if self._runner is None:
+                done(outcomes)
+                return
+            self._waiting |= {payload[KEY]: done for payload in payloads}
+            for outcome in outcomes:
+                self._waiting.pop(outcome.key, list)([outcome])
+            if any(payload[0] == COMMAND for payload in payloads):
+                self._runs.append(self._runner.submit(run_queue, self._commands))

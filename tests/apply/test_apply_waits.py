@@ -1,0 +1,160 @@
+"""Apply waits while the database is unavailable. Then it applies each entry once."""
+
+import sqlite3
+import threading
+
+import pytest
+from django.db import OperationalError, connection, connections, transaction
+
+from raftlog.apply import batch as run_module
+from raftlog.apply import state_machine as apply_module
+from raftlog.apply.sqlite import guard
+from raftlog.commands.decorator import Command
+from raftlog.commands.registry import Registry
+from raftlog.exceptions import ApplyStopped
+from tests.apply.log import apply_all, dump, opened, value_or_failure
+from tests.apply.machines import new_machine
+from tests.apply.warehouse import commands
+from tests.apply.warehouse.models import Item
+
+
+class Failing:
+    """Raises at the given calls, and passes the others on."""
+
+    def __init__(self, real, error, times=1, after=False):
+        self.real, self.error, self.times, self.after = real, error, times, after
+
+    def __call__(self, *args, **kwargs):
+        if self.times:
+            self.times -= 1
+            if self.after:
+                self.real(*args, **kwargs)
+            raise self.error
+        return self.real(*args, **kwargs)
+
+
+def unavailable(text="disk I/O error"):
+    error = OperationalError(text)
+    error.__cause__ = connection.Database.OperationalError(text)
+    return error
+
+
+@pytest.fixture(autouse=True)
+def quick_retries(monkeypatch):
+    monkeypatch.setattr(apply_module, "FIRST_RETRY", 0.001)
+
+
+def test_an_infrastructure_failure_is_retried_and_changes_nothing(sqlite, monkeypatch):
+    """After the rollback neither rows nor sessions show the attempt. Then each entry is applied once."""
+    machine = new_machine("default")
+    log = opened()
+    log.add(commands.add_item, name="nail", stock=9)
+    log.add(commands.take, name="nail", quantity=1)
+    seen = []
+    monkeypatch.setattr(run_module, "write_applied", Failing(run_module.write_applied, unavailable(), times=3))
+    monkeypatch.setattr(
+        machine._stopping, "wait", lambda delay: seen.append((machine.healthy, machine.last_error, dump()))
+    )
+    outcomes = apply_all(machine, log.payloads)
+    assert [value_or_failure(outcome) for outcome in outcomes[1:]] == [4, 8]
+    assert len(seen) == 3
+    for healthy, error, content in seen:
+        assert not healthy
+        assert error == "entries 1-5: OperationalError: disk I/O error"
+        assert content["warehouse_item"] == content["raftlog_sessionresult"] == []
+    assert machine.healthy
+    assert machine.last_error == ""
+    assert Item.objects.get().stock == 8
+
+
+def test_a_commit_that_went_through_though_it_failed_is_not_repeated(sqlite, monkeypatch):
+    machine = new_machine("default")
+    log = opened()
+    apply_all(machine, log.payloads)
+    monkeypatch.setattr(
+        connections["default"], "commit", Failing(connections["default"].commit, unavailable("gone"), after=True)
+    )
+    del log.payloads[:]
+    log.add(commands.add_item, name="nail", stock=9)
+    take = log.add(commands.take, name="nail", quantity=1)
+    outcomes = apply_all(machine, [*log.payloads, take])
+    assert [value_or_failure(outcome) for outcome in outcomes] == [4, 8, 8]
+    assert Item.objects.get().stock == 8
+    assert machine.healthy
+
+
+def test_a_commit_that_did_not_go_through_is_repeated(sqlite, monkeypatch):
+    machine = new_machine("default")
+    log = opened()
+    log.add(commands.add_item, name="nail", stock=9)
+    monkeypatch.setattr(connections["default"], "commit", Failing(connections["default"].commit, unavailable("gone")))
+    assert value_or_failure(apply_all(machine, log.payloads)[1]) == 4
+
+
+def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(sqlite, monkeypatch):
+    """Another outcome would differ from that of a node with a healthy database."""
+    machine = new_machine("default")
+    attempts = []
+
+    def careless(ctx):
+        attempts.append(ctx.index)
+        try:
+            with transaction.atomic(), connection.cursor() as cursor:
+                connection.connection.set_progress_handler(lambda: len(attempts) < 3, 1)  # interrupts the query
+                try:
+                    cursor.execute("SELECT count(*) FROM warehouse_item")
+                finally:
+                    connection.connection.set_progress_handler(None, 0)
+        except Exception:  # noqa: BLE001
+            return "swallowed"
+        return "well"
+
+    known = Registry()
+    command = Command(careless, name="careless")
+    known.add(command)
+    machine = new_machine("default", commands=known)
+    log = opened()
+    log.add(command)
+    assert value_or_failure(apply_all(machine, log.payloads)[1]) == "well"
+    assert attempts == [4, 4, 4]
+
+
+def test_a_locked_database_is_waited_for(sqlite, monkeypatch):
+    monkeypatch.setattr(guard, "BUSY_TIMEOUT_MS", 1)
+    machine = new_machine("default")
+    log = opened()
+    log.add(commands.add_item, name="nail")
+    holder = sqlite3.connect(connection.settings_dict["NAME"], isolation_level=None)
+    holder.execute("PRAGMA journal_mode = WAL")
+    holder.execute("BEGIN IMMEDIATE")
+    errors = []
+
+    def wait(delay):
+        errors.append(machine.last_error)
+        if len(errors) == 2:
+            holder.execute("ROLLBACK")
+
+    monkeypatch.setattr(machine._stopping, "wait", wait)
+    assert value_or_failure(apply_all(machine, log.payloads)[1]) == 4
+    assert errors == ["entries 1-4: OperationalError: database is locked"] * 2
+    holder.close()
+
+
+def test_stop_ends_the_waiting(sqlite, monkeypatch):
+    monkeypatch.setattr(run_module, "write_applied", Failing(run_module.write_applied, unavailable(), times=10**9))
+    machine = new_machine("default")
+    raised = []
+
+    def run():
+        try:
+            apply_all(machine, opened().payloads)
+        except ApplyStopped as error:
+            raised.append(str(error))
+        finally:
+            machine.close()
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    machine.stop()
+    thread.join(10)
+    assert raised == ["stopped while the database was unavailable; entries 1-3: OperationalError: disk I/O error"]

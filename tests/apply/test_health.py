@@ -1,0 +1,45 @@
+"""The state machine reports its health to other threads, also between batches."""
+
+from contextlib import closing
+from unittest.mock import Mock, PropertyMock, patch
+
+import pytest
+from django.db import OperationalError
+
+from raftlog.apply.state_machine import DatabaseStateMachine
+from tests.apply.machines import new_machine
+
+
+@pytest.fixture
+def machine(replicated_sqlite):
+    with replicated_sqlite(), closing(new_machine("default")) as made:
+        yield made
+
+
+def fail_a_look(machine):
+    with patch.object(machine, "_open", side_effect=OperationalError("gone")):
+        machine.notice_other_writers()
+    assert (machine.healthy, machine.last_error) == (False, "OperationalError: gone")
+
+
+def test_a_good_look_for_other_writers_clears_the_error_of_failed_ones(machine):
+    fail_a_look(machine)
+    fail_a_look(machine)
+    machine.notice_other_writers()
+    assert (machine.healthy, machine.last_error) == (True, "")
+
+
+def test_a_good_look_clears_no_other_error(machine):
+    fail_a_look(machine)
+    machine._unhealthy("entry 7")
+    machine.notice_other_writers()
+    assert machine.last_error == "entry 7"
+    fail_a_look(machine)
+    machine.notice_other_writers()
+    assert not machine.healthy
+
+
+def test_waits_for_answers_though_the_connection_is_closed_meanwhile():
+    machine, database = Mock(), Mock()
+    type(machine)._database = PropertyMock(side_effect=[database, None])
+    assert DatabaseStateMachine.waits_for(machine) is database.transactions.waits_for()

@@ -1,0 +1,239 @@
+"""A snapshot is installed into the file that application connections have open (rule: installed snapshots)."""
+
+import os
+import signal
+import sqlite3
+import threading
+import warnings
+from types import SimpleNamespace
+
+import pytest
+from django.db import connections, transaction
+
+from raftlog.apply.metadata.tables import ensure_tables
+from raftlog.backends.sqlite3 import idle_pool
+from raftlog.backends.sqlite3 import snapshot as sqlite
+from raftlog.backends.sqlite3.apply.versions import Versions
+from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.snapshots import make as snapshots
+from raftlog.snapshots.file import BLOCK_BYTES
+from tests.backends.conftest import ALIAS, end_with, make_database
+
+__all__ = ["make_database"]  # the fixture
+
+
+def snapshot_of(database, path):
+    return snapshots.make_snapshot(ALIAS, path, lambda index, term: LogBase(index=index, term=term))
+
+
+@pytest.fixture
+def replicated(make_database):
+    """A database with raftlog's tables, a row, and the log's position at 7."""
+    database = make_database()
+    with database.connection.applying():
+        ensure_tables(ALIAS)
+        stand_at(database, 7)
+    database.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
+    return database
+
+
+def stand_at(database, index, cluster_id="c" * 32):
+    with database.connection.applying() as port, transaction.atomic(using=ALIAS):
+        database.run(
+            "UPDATE raftlog_appliedindex SET applied_index = %s, applied_term = 1, cluster_id = %s", index, cluster_id
+        )
+        end_with(port, index)
+
+
+def names(database):
+    return [name for (name,) in database.run("SELECT name FROM parent ORDER BY name")]
+
+
+def read_install_write(database, snapshot, expected):
+    with transaction.atomic(using=ALIAS):
+        assert names(database) == expected
+        snapshots.install_snapshot(ALIAS, snapshot)
+        database.run("UPDATE parent SET rank = 5 WHERE name = 'first'")
+
+
+def test_an_open_connection_reads_the_new_content_and_captures_under_the_new_schema(replicated, tmp_path):
+    replicated.run("INSERT INTO parent (name, rank) VALUES ('in the snapshot', 2)")
+    snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.run("ALTER TABLE parent ADD COLUMN later text")
+    replicated.run("UPDATE parent SET name = 'changed'  WHERE rank = 1")
+    assert replicated.run("SELECT later FROM parent WHERE rank = 1") == [(None,)]
+    changes = []
+    replicated.log.observers[:] = [lambda index, body, apply_result: changes.append(index)]
+
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+
+    assert names(replicated) == ["first", "in the snapshot"]
+    replicated.run("UPDATE parent SET name = 'after' WHERE rank = 2")
+    replicated.run("INSERT INTO child (parent_id, note) VALUES (1, 'x')")
+    assert names(replicated) == ["after", "first"]
+    assert len(changes) == 2
+    assert "child" in Versions(sqlite3.connect(tmp_path / "db.sqlite3")).tables()
+
+
+def test_a_reader_keeps_its_snapshot_while_a_snapshot_is_installed(replicated, tmp_path):
+    snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.run("INSERT INTO parent (name, rank) VALUES ('second', 2)")
+    with transaction.atomic(using=ALIAS):
+        assert names(replicated) == ["first", "second"]
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+        assert names(replicated) == ["first", "second"]
+    assert names(replicated) == ["first"]
+
+
+def test_a_transaction_that_read_before_a_snapshot_of_an_older_state_conflicts_when_it_writes(replicated, tmp_path):
+    snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.run("INSERT INTO parent (name, rank) VALUES ('second', 2)")
+    with pytest.raises(TransactionConflict, match="another snapshot of the database was installed"):
+        read_install_write(replicated, tmp_path / "snapshot", ["first", "second"])
+    assert replicated.run("SELECT rank FROM parent") == [(1,)]
+
+
+def test_a_transaction_that_read_before_a_snapshot_of_another_cluster_conflicts(replicated, tmp_path):
+    snapshot_of(replicated, tmp_path / "snapshot")
+    stand_at(replicated, 7, "d" * 32)
+    replicated.connection.close()
+    with pytest.raises(TransactionConflict, match="another snapshot of the database was installed"):
+        read_install_write(replicated, tmp_path / "snapshot", ["first"])
+
+
+def test_a_snapshot_waits_for_the_transaction_that_has_the_hosts_write_lock(replicated, tmp_path):
+    snapshot_of(replicated, tmp_path / "snapshot")
+    with transaction.atomic(using=ALIAS):
+        replicated.run("INSERT INTO parent (name, rank) VALUES ('second', 2)")
+        installing = threading.Thread(target=snapshots.install_snapshot, args=(ALIAS, tmp_path / "snapshot"))
+        installing.start()
+        assert names(replicated) == ["first", "second"]
+    installing.join(60)
+    assert not installing.is_alive()
+    assert names(replicated) == ["first"]
+
+
+def test_a_snapshot_comes_into_a_file_with_pages_of_another_size_and_keeps_its_rowids(replicated, tmp_path):
+    replicated.run("INSERT INTO plain WITH RECURSIVE n (i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 50) "
+                   "SELECT i, 'row ' || i FROM n")  # fmt: skip
+    replicated.run("DELETE FROM plain WHERE a % 3 = 1")
+    expected = replicated.run("SELECT rowid, a, b FROM plain ORDER BY 1")
+    snapshot_of(replicated, tmp_path / "snapshot")
+    path = tmp_path / "other.sqlite3"
+    other = sqlite3.connect(path)
+    other.executescript("PRAGMA page_size = 1024; PRAGMA journal_mode = WAL; CREATE TABLE t (a)")
+    settings = connections[ALIAS].settings_dict
+    before, settings["NAME"] = settings["NAME"], str(path)
+    try:
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    finally:
+        settings["NAME"] = before
+    assert other.execute("PRAGMA page_size").fetchone() == (1024,)
+    assert other.execute("SELECT rowid, a, b FROM plain ORDER BY 1").fetchall() == expected
+    assert other.execute("SELECT count(*) FROM sqlite_master WHERE name = 't'").fetchone() == (0,)
+    other.close()
+    assert not (tmp_path / "snapshot.pages").exists()
+
+
+def test_a_process_killed_at_any_step_of_an_install_leaves_the_old_or_the_new_database(
+    replicated, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(sqlite, "STEP_PAGES", 8)
+    replicated.run(
+        "INSERT INTO plain WITH RECURSIVE n (i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < 400) "
+        "SELECT i, hex(randomblob(80)) FROM n"
+    )
+    header = snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.run("DELETE FROM plain")
+    replicated.run("INSERT INTO plain VALUES ('old', 0)")
+    stand_at(replicated, 9)
+    connections.close_all()  # the child process must inherit no connection
+
+    # The check of the file reports progress for each block, then each step does.
+    blocks = -(-header.content_bytes // BLOCK_BYTES)
+    steps = -(-header.database_bytes // (4096 * 8))
+    assert steps > 4
+    left = {kill_in_child(tmp_path / "snapshot", blocks + step, tmp_path) for step in range(1, steps + 1)}
+    assert left == {(9, 1), (header.index, 400)}
+
+
+def kill_in_child(snapshot, calls, directory):
+    """Install in a process that kills itself after so many reports of progress. Returns (index, rows) then."""
+    with warnings.catch_warnings():  # of threads that other tests have left: Python 3.12 warns
+        warnings.simplefilter("ignore", DeprecationWarning)
+        child = os.fork()
+    if child == 0:
+        signal.alarm(120)  # ends a child that hangs
+        progress = iter(range(1, calls + 1))
+
+        def on_progress(done, total):
+            if next(progress) == calls:
+                os.kill(os.getpid(), signal.SIGKILL)
+
+        try:
+            snapshots.install_snapshot(ALIAS, snapshot, on_progress=on_progress)
+        finally:
+            os._exit(1)
+    _, status = os.waitpid(child, 0)
+    assert os.WTERMSIG(status) == signal.SIGKILL
+    found = sqlite3.connect(directory / "db.sqlite3")
+    try:
+        assert found.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        (index,) = found.execute("SELECT applied_index FROM raftlog_appliedindex").fetchone()
+        (rows,) = found.execute("SELECT count(*) FROM plain").fetchone()
+        return index, rows
+    finally:
+        found.close()
+
+
+def test_a_snapshot_is_made_while_others_write(replicated, tmp_path):
+    """The snapshot is of the moment when it began, without later commits."""
+    progress = []
+
+    def write_once(done, total):
+        if not progress:
+            replicated.run("INSERT INTO parent (name, rank) VALUES ('meanwhile', 3)")
+        progress.append((done, total))
+
+    made = snapshots.make_snapshot(
+        ALIAS, tmp_path / "snapshot", lambda index, term: LogBase(index=index, term=term), on_progress=write_once
+    )
+    assert made.rows["parent"] == 1
+    assert names(replicated) == ["first", "meanwhile"]
+    assert progress[-1][0] == progress[-1][1]
+
+
+def test_a_file_that_is_named_by_a_uri_does_not_pass_for_durable(replicated, monkeypatch):
+    """Compaction would drop entries that a power cut takes from the database, too."""
+    settings = connections[ALIAS].settings_dict
+    monkeypatch.setitem(settings, "NAME", f"file:{settings['NAME']}")
+    with pytest.raises(SnapshotError, match=r"is the URI .* Give a path"):
+        sqlite.make_durable(ALIAS)
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp_path, is_new):
+    replicated.run("INSERT INTO parent (name, rank) VALUES (hex(zeroblob(5000000)), 2)")
+    snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.connection.close()
+    idle_pool.close_all()
+    if is_new:
+        (tmp_path / "db.sqlite3-filling").touch()
+    wal, sizes = tmp_path / "db.sqlite3-wal", []
+    snapshots.install_snapshot(
+        ALIAS, tmp_path / "snapshot", lambda *_: sizes.append(wal.exists() and wal.stat().st_size)
+    )
+    assert (max(sizes) < 1_000_000) == is_new
+    [(_, needed)] = snapshots.space_to_install(ALIAS, snapshots.estimated_size(ALIAS))
+    assert (needed < 1_000_000) == is_new
+    (tmp_path / "db.sqlite3-filling").unlink(missing_ok=True)
+    assert replicated.run("PRAGMA journal_mode") == [("wal",)]
+
+
+def test_a_backup_that_would_fill_the_disk_is_refused(replicated, tmp_path, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=1234, total=1 << 40))
+    with pytest.raises(SnapshotError, match=r"needs about 67,\d{3},\d{3} bytes .* only 1,234 are free"):
+        snapshot_of(replicated, tmp_path / "snapshot")
+    assert not list(tmp_path.glob("snapshot*"))

@@ -1,0 +1,75 @@
+"""`raftlog.outcome()` says how a transaction ended whose answer came after its caller had given up."""
+
+import pytest
+from django.db import IntegrityError, OperationalError
+
+import raftlog
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
+from raftlog.apply.transactions.write_set import FORMAT, WriteSet
+from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
+from raftlog.commands import codec
+from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
+from tests.client.test_session import node  # noqa: F401  (a fixture)
+
+EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], read_tables=[], read_rows=[])
+
+REJECTIONS = [
+    (ApplyStatus.CONFLICT, raftlog.TransactionConflict),
+    (ApplyStatus.UNIQUE_CONFLICT, raftlog.exceptions.UniqueConflict),
+    (ApplyStatus.INTEGRITY, IntegrityError),
+]
+
+
+@pytest.fixture
+def log():
+    log = NodeLog()
+    log.timeout = 0.01
+    return log
+
+
+def give_up(log):
+    """Commit without an answer in time. Returns the proposal id."""
+    with pytest.raises(raftlog.OutcomeUnknown) as caught:
+        log.commit(EMPTY_WRITE_SET, b"", None, None)
+    assert isinstance(caught.value, OperationalError)
+    return caught.value.proposal_id
+
+
+def test_outcome_returns_none_for_a_transaction_that_was_committed_later(node, log):  # noqa: F811
+    proposal_id = give_up(log)
+    node.answer(0, APPLIED, encode_apply_result(ApplyResult(ApplyStatus.APPLIED)))
+    assert raftlog.outcome(proposal_id) is None
+
+
+@pytest.mark.parametrize(("kind", "error"), REJECTIONS)
+def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, log, kind, error):  # noqa: F811
+    proposal_id = give_up(log)
+    node.answer(0, FAILED, encode_apply_result(ApplyResult(kind, "somebody was first")))
+    with pytest.raises(error, match="somebody was first"):
+        raftlog.outcome(proposal_id)
+
+
+def test_a_late_refusal_is_the_end_of_a_transaction(node, log):  # noqa: F811
+    proposal_id = give_up(log)
+    node.answer(0, NOT_PROPOSED, b"")
+    with pytest.raises(raftlog.NotProposed):
+        raftlog.outcome(proposal_id)
+
+
+def test_a_late_refusal_does_not_hide_a_command_that_was_proposed_again(node, log, monkeypatch):  # noqa: F811
+    proposal_id = give_up(log).removesuffix(TRANSACTION_SUFFIX)
+    node.answer(0, NOT_PROPOSED, b"")
+    monkeypatch.setattr("raftlog.commands.outcome._stored", lambda *_: Outcome(b"", APPLIED, 9, codec.encode("done")))
+    assert raftlog.outcome(proposal_id) == "done"
+
+
+def test_an_answer_that_comes_just_as_its_caller_gives_up_is_not_lost(node, log, monkeypatch):  # noqa: F811
+    """The session acknowledges such an answer, so that `raftlog.outcome()` could not find it later."""
+    given_up = raftlog.client.session.ClientSession.give_up
+
+    def give_up_late(session, proposals):
+        node.answer(0, APPLIED, encode_apply_result(ApplyResult(ApplyStatus.APPLIED)))
+        return given_up(session, proposals)
+
+    monkeypatch.setattr(raftlog.client.session.ClientSession, "give_up", give_up_late)
+    assert log.commit(EMPTY_WRITE_SET, b"", None, None).kind is ApplyStatus.APPLIED

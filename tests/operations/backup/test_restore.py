@@ -1,0 +1,244 @@
+"""`raft restore` makes the first node of a new cluster, from a backup and the entries archived after it."""
+
+import io
+import sqlite3
+from contextlib import closing
+
+import pytest
+from django.core.files.base import ContentFile
+from django.core.files.storage import InMemoryStorage
+from django.core.management import CommandError, call_command
+from django.db import connection
+from django.test import override_settings
+
+from raftlog import conf
+from raftlog.apply.metadata.position import check_position
+from raftlog.exceptions import IdentityMismatch, SnapshotError
+from raftlog.operations.backup.empty import empty_database
+from raftlog.operations.backup.make import back_up_to_file, back_up_to_storage, describe_from_directory, verify_file
+from raftlog.operations.backup.restore import refuse_data, restore
+from raftlog.operations.backup.schedule import BackupSchedule
+from raftlog.operations.backup.store import BackupError, BackupStore
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.log import open_storage
+from raftlog.raft.log.raft_log import load_raft_log
+from tests.apply.log import CLUSTER, START, apply_all, batch, opened
+from tests.apply.machines import new_machine
+from tests.apply.primary import add_item
+from tests.apply.warehouse.models import Item
+from tests.backends import postgresql
+from tests.operations.backup.test_schedule import Service
+from tests.raft.log.memory import MemoryLog
+
+MEMBERS = Configuration(CLUSTER, {"x": Server("ws://x", "f" * 32)}, ("x",))
+
+
+@pytest.fixture
+def settings(tmp_path):
+    return conf.load_settings({"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": tmp_path / "new"})
+
+
+@pytest.fixture
+def backup(replicated, tmp_path):
+    """(path, later entries). The backup was made at entry 4, and has one item. The later entries add two more."""
+    machine, log = new_machine("default"), opened()
+    for name in ("in the backup", "archived", "too late"):
+        add_item(log, name)
+    apply_all(machine, log.payloads[:4])
+    path = tmp_path / "backup"
+    header = back_up_to_file(
+        "default",
+        path,
+        lambda index, term: LogBase(
+            index=index, term=term, log_time=START, configuration_index=1, configuration=MEMBERS, committed_in=3
+        ),
+        lambda done, total: None,
+    )
+    assert (header.index, header.cluster_id) == (4, CLUSTER)
+    with pytest.raises(BackupError, match="already exists"):
+        back_up_to_file("default", path, lambda index, term: LogBase(), lambda done, total: None)
+    apply_all(machine, log.payloads[4:])
+    machine.close()
+    return path, [batch([payload], 5 + number) for number, payload in enumerate(log.payloads[4:])]
+
+
+def start(settings):
+    """Check the database against the log, and apply the log's other entries. A node does the same when it starts."""
+    storage = open_storage(settings.data_dir, node_id="a", cluster="raftlog")
+    try:
+        log = load_raft_log(storage.log)
+        machine = new_machine("default")
+        check_position(machine, log, storage.metadata.cluster_id)
+        while machine.last_applied < log.last_index:
+            machine.apply(storage.log.read(machine.last_applied + 1, log.last_index, 1 << 20))
+        position = machine.position()
+        machine.close()
+        return log, storage.hard_state.load(), position
+    finally:
+        storage.close()
+
+
+def test_a_restore_ends_at_the_chosen_entry(backup, settings):
+    path, entries = backup
+    empty_database(settings, "before")
+    made = restore(settings, path, lambda header: iter(entries[:1]), lambda done, total: None)
+    assert made.last_index == 5
+    log, hard_state, position = start(settings)
+    assert (log.base.index, log.last_index) == (4, 6)
+    assert log.configuration == (6, made.configuration)
+    assert list(made.configuration.servers) == ["a"]
+    assert made.configuration.recovered_from == CLUSTER
+    # The backup was known to be committed in term 3, so the new cluster begins in term 4.
+    assert hard_state.current_term == log.last_term == 4
+    assert position == (made.configuration.cluster_id, 6, 4)
+    assert sorted(Item.objects.values_list("name", flat=True)) == ["archived", "in the backup"]
+    connection.close()
+
+
+def test_a_backup_that_somebody_else_has_signed_is_refused_before_anything_is_moved_aside(backup, settings):
+    path, _ = backup
+    names = sorted(Item.objects.values_list("name", flat=True))
+    raw = {"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": settings.data_dir}
+    arguments = ["raft", "restore", str(path), "--replace", "--noinput"]
+    with override_settings(RAFTLOG=raw | {"SECRET_KEYS": ["another secret than before"]}):
+        with pytest.raises(CommandError, match="is not signed with a secret of this cluster"):
+            call_command(*arguments)
+        assert not settings.data_dir.exists()
+        assert sorted(Item.objects.values_list("name", flat=True)) == names
+        connection.close()
+        call_command(*arguments, "--unsigned", "--move-aside", "3", stdout=io.StringIO())
+    assert settings.data_dir.exists()
+
+
+def test_a_backup_that_cannot_be_loaded_fails_verification_and_replaces_nothing(backup, settings, monkeypatch):
+    path, _ = backup
+    (settings.data_dir / "old").mkdir(parents=True)
+
+    def fails(*arguments):
+        raise SnapshotError("this host cannot load it")
+
+    monkeypatch.setattr("raftlog.backends.sqlite3.snapshot._copy", fails)
+    monkeypatch.setattr("raftlog.backends.postgresql.snapshot.sql_dump._rows", fails)
+    with override_settings(RAFTLOG={"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": settings.data_dir}):
+        for arguments in (["backup", "--verify"], ["restore", "--replace", "--noinput", "--move-aside", "3"]):
+            with pytest.raises(CommandError, match="this host cannot load it"):
+                call_command("raft", *arguments, str(path), stdout=io.StringIO())
+    assert Item.objects.count() == 3
+    assert (settings.data_dir / "old").exists()
+    connection.close()
+
+
+def test_an_interrupted_restore_keeps_the_node_from_starting(backup, settings, monkeypatch):
+    path, _ = backup
+    empty_database(settings, "before")
+
+    def fails(*arguments, **keywords):
+        raise OSError("the power went")
+
+    with monkeypatch.context() as patched:
+        patched.setattr("raftlog.operations.backup.restore.begin_new_cluster", fails)
+        with pytest.raises(OSError, match="the power went"):
+            restore(settings, path, lambda header: iter(()), lambda done, total: None)
+    with pytest.raises(IdentityMismatch, match="was interrupted here"):
+        start(settings)
+    connection.close()
+
+
+def test_a_restored_database_that_was_edited_is_not_a_leftover(backup, settings):
+    arguments = ["raft", "restore", str(backup[0]), "--noinput"]
+    empty_database(settings, "before")
+    with override_settings(RAFTLOG={"NODE_ID": "a", "DATA_DIR": settings.data_dir}):
+        call_command(*arguments, stdout=io.StringIO())
+        if connection.vendor == "sqlite":
+            with closing(sqlite3.connect(connection.settings_dict["NAME"])) as raw:
+                raw.executescript("UPDATE warehouse_item SET stock = 77")
+        else:
+            with postgresql.connect(connection.settings_dict) as raw:
+                raw.execute("SET raftlog.capture = off; UPDATE warehouse_item SET stock = 77")
+        with pytest.raises(CommandError, match="pass --replace"):
+            call_command(*arguments)
+        with pytest.raises(CommandError, match="pass --move-aside 1"):
+            call_command(*arguments, "--replace")
+
+
+def test_a_host_that_has_data_is_refused(backup, settings):
+    with pytest.raises(BackupError, match=r"this host has tables in DATABASES\['default'\]: pass --replace"):
+        refuse_data(settings)
+    connection.close()
+    empty_database(settings, "before")
+    refuse_data(settings)
+    restore(settings, backup[0], lambda header: iter(()), lambda done, total: None)
+    with pytest.raises(BackupError, match=r"a node's data directory in .* and tables in"):
+        refuse_data(settings)
+
+
+def test_a_backup_without_a_node_describes_its_entry_from_the_directory(settings, tmp_path):
+    """A backup needs the term, time and configuration of the last applied entry. The log in the directory has them."""
+    storage = open_storage(settings.data_dir, node_id="a", cluster="raftlog", new_incarnation="a" * 32)
+    for number, payload in enumerate(opened().payloads):
+        storage.log.append(batch([payload], 1 + number, log_time=START + number))
+    storage.log.sync()
+    storage.close()
+    base = describe_from_directory(settings, index=2, term=1)
+    assert (base.index, base.term, base.log_time) == (2, 1, START + 1)
+    assert base.configuration.cluster_id == CLUSTER
+    with pytest.raises(BackupError, match="does not belong to the database"):
+        describe_from_directory(settings, index=2, term=7)
+    with pytest.raises(BackupError, match="cannot be read"):
+        describe_from_directory(settings, index=9, term=1)
+
+
+def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, tmp_path, monkeypatch):
+    """BACKUP_KEEP is 2, so that the third backup replaces the oldest one. A follower makes no backup."""
+    raw = {"DATA_DIR": tmp_path / "new", "BACKUP_STORAGE": "default", "BACKUP_INTERVAL": 3600, "BACKUP_KEEP": 2}
+    storage = InMemoryStorage()
+    monkeypatch.setattr("raftlog.operations.backup.schedule.open_storage_named", lambda alias: storage)
+    service = Service(MemoryLog())
+    service.raft.configuration = Configuration(CLUSTER)
+    term = new_machine("default").position()[2]
+    connection.close()
+    schedule = BackupSchedule(
+        conf.load_settings(raw),
+        service,
+        None,
+        lambda index: LogBase(index=index, term=term, log_time=START, configuration_index=1, configuration=MEMBERS),
+        lambda *died: None,
+    )
+    store = BackupStore(storage, "raftlog", CLUSTER)
+    for index, when in ((1, "20260101T000000Z"), (2, "20260102T000000Z")):
+        storage.save(f"raftlog/{CLUSTER}/snapshot-{index:020d}-{when}.raftlog", ContentFile(b""))
+    service.raft.role = Role.FOLLOWER
+    schedule.back_up_if_due()
+    assert [snapshot.index for snapshot in store.snapshots()] == [1, 2]
+    service.raft.role = Role.LEADER
+    schedule.back_up_if_due()
+    assert [snapshot.index for snapshot in store.snapshots()] == [2, 6]
+    schedule.back_up_if_due()
+    assert [snapshot.index for snapshot in store.snapshots()] == [2, 6]
+    path = tmp_path / "fetched"
+    store.fetch(store.snapshots()[-1].name, path)
+    assert verify_file(conf.load_settings(raw), path, lambda done, total: None).index == 6
+    path.write_bytes(b"x" + path.read_bytes()[1:])
+    with pytest.raises(BackupError):
+        verify_file(conf.load_settings(raw), path, lambda done, total: None)
+
+
+def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, settings):
+    """Cron and the leader's schedule may meet. Both would write the same file in DATA_DIR."""
+    storage = InMemoryStorage()
+
+    def back_up(describe):
+        return back_up_to_storage(settings, storage, describe, lambda done, total: None, None)[0]
+
+    def describe(index, term):
+        return LogBase(index=index, term=term)
+
+    def begin_another(index, term):
+        with pytest.raises(BackupError, match="another backup"):
+            back_up(describe)
+        return describe(index, term)
+
+    assert back_up(begin_another).index == 6
+    assert back_up(describe).index == 6

@@ -1,0 +1,180 @@
+"""The majority decides which node has diverged. Here one node compares itself with given answers of others."""
+
+import types
+from unittest.mock import MagicMock
+
+import pytest
+
+from raftlog.apply.held import Held, Watch
+from raftlog.apply.metadata.running_hash import History, Link
+from raftlog.apply.transactions.certify import Unexplained
+from raftlog.exceptions import NodeUnavailable
+from raftlog.operations.divergence.compare import Comparison
+from raftlog.raft.consensus.configuration import Configuration, Server
+
+A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
+START = 10
+
+
+class Service:
+    """The service of node a. `not_serving` has the reasons for which it was to take no more part."""
+
+    def __init__(self, voters):
+        servers = {node: Server("") for node in voters}
+        raft = types.SimpleNamespace(node_id="a", configuration=Configuration("", servers, tuple(voters)))
+        self.state = types.SimpleNamespace(raft=raft, stop_serving=self.stop_serving)
+        self.not_serving = []
+
+    def stop_serving(self, reason):
+        self.not_serving.append(reason)
+
+    def read_entry(self, index):
+        return None
+
+
+def made(voters, peers, value=A, monkeypatch=None):
+    """Node a with this running hash at index 11. `peers` has the others' answers: node -> (hash at 11, other keys).
+
+    Returns the comparison, and the list of what it reports.
+    """
+    history = History(START, b"0" * 16)
+    history.extend([Link(11, value, b"")], 11)
+    machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default")
+    reported = []
+
+    def ask(peer, name, arguments):
+        if peer not in peers:
+            raise NodeUnavailable(peer)
+        there, changes = peers[peer]
+        values = {START: b"0" * 16, 11: there}
+        at = values.get(arguments["index"])
+        return {"applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
+
+    comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
+    monkeypatch.setattr(comparison, "open_reader", MagicMock)
+    monkeypatch.setattr(comparison, "_diagnoser", lambda reader: Comparison._diagnoser(comparison, None))  # no rows
+    return comparison, reported
+
+
+@pytest.mark.parametrize(
+    ("voters", "peers", "expected"),
+    [
+        ("abc", {"b": (A, {}), "c": (A, {})}, "in sync"),
+        ("abc", {"b": (A, {})}, "in sync"),
+        ("abc", {"b": (B, {}), "c": (B, {})}, "diverged"),
+        ("abc", {"b": (A, {}), "c": (B, {})}, "c"),
+        ("abc", {"b": (B, {}), "c": (A, {})}, "b"),
+        ("abc", {"b": (B, {})}, "undecided"),
+        ("abc", {"b": (B, {}), "c": (C, {})}, "undecided"),
+        ("ab", {"b": (B, {})}, "undecided"),
+        ("abcde", {"b": (B, {}), "c": (B, {})}, "undecided"),
+        ("abcde", {"b": (B, {}), "c": (B, {}), "d": (B, {})}, "diverged"),
+        ("abc", {"b": (A, {"diverged": "by its own word"}), "c": (A, {})}, "b"),
+        ("a", {}, "in sync"),
+    ],
+)
+def test_a_node_has_diverged_if_a_majority_has_another_hash(monkeypatch, voters, peers, expected):
+    comparison, reported = made(voters, peers, monkeypatch=monkeypatch)
+    comparison.compare()
+    assert bool(comparison.undecided) == (expected == "undecided")
+    assert bool(comparison._watch.diverged) == (expected == "diverged")
+    assert list(comparison.differing) == ([expected] if expected in ("b", "c") else [])
+    assert bool(comparison._service.not_serving) == (expected == "diverged")
+    assert len(reported) == (expected == "diverged")
+    if reported:
+        assert (reported[0].index, reported[0].is_exact, reported[0].node_id) == (11, True, "a")
+        assert "raft repair --database" in comparison._watch.diverged
+
+
+@pytest.mark.parametrize(
+    ("voters", "peers", "expected"),
+    [
+        ("abc", {"b": (A, {})}, "settled"),  # b also refuses the entry, or has refused it
+        ("abc", {"b": (B, {}), "c": (B, {})}, "diverged"),
+        ("abc", {"b": (B, {})}, "waits"),
+        ("abc", {}, "waits"),
+        ("a", {}, "settled"),
+    ],
+)
+def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, expected):
+    comparison, _ = made(voters, peers, monkeypatch=monkeypatch)
+    watch = comparison._watch = Watch(History(START, b"0" * 16), "")
+    watch.is_compared = True
+    watch._held = Held(11, A, Unexplained("t", (1,), "is not as the transaction saw it"))
+    comparison.compare()
+    assert watch.must_hold(11) == (expected != "settled")
+    assert bool(watch.diverged) == (expected == "diverged")
+
+
+def test_comparisons_slow_down_only_while_all_peers_are_in_sync_at_the_last_entry(monkeypatch):
+    peers = {"b": (A, {})}
+    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
+    comparison.compare()
+    assert not comparison._is_quiet()
+    peers["c"] = (A, {})
+    comparison.compare()
+    assert comparison._is_quiet()
+    comparison._watch.history.extend([Link(12, B, b"")], 12)
+    assert not comparison._is_quiet()
+
+
+def holding(comparison):
+    """Make the comparison's node hold entry 11, which its database has rejected."""
+    watch = comparison._watch = Watch(History(START, b"0" * 16), "")
+    watch.is_compared = True
+    watch._held = Held(11, A, Unexplained("", None, "no such function", is_refusal=True))
+    return watch
+
+
+@pytest.mark.parametrize(
+    ("peers", "is_saved"), [({"b": (A, {}), "c": (None, {"applied": 9})}, False), ({"b": (A, {})}, True)]
+)
+def test_a_rejected_entry_is_saved_if_a_silent_host_may_have_acknowledged_it(monkeypatch, peers, is_saved):
+    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
+    watch, saved = holding(comparison), []
+    comparison.save_lost_writes = lambda indexes, rows, reason: saved.append((indexes, reason))
+    comparison.compare()
+    comparison.compare()
+    assert not watch.must_hold(11)
+    assert [(indexes, "c may have acknowledged" in reason) for indexes, reason in saved] == [([11], True)] * is_saved
+
+
+@pytest.mark.parametrize(("passed", "takes_snapshot"), [("bc", True), ("b", False)])
+def test_a_late_host_takes_a_snapshot_if_the_majority_has_forgotten_the_result(monkeypatch, passed, takes_snapshot):
+    comparison, _ = made("abc", dict.fromkeys(passed, (None, {"applied": 99_999})), monkeypatch=monkeypatch)
+    watch = holding(comparison)
+    comparison.compare()
+    assert watch.must_hold(11)
+    assert (watch._snapshot_wanted is not None) == takes_snapshot
+
+
+def test_a_peer_that_was_healed_is_in_sync_again(monkeypatch):
+    peers = {"b": (B, {}), "c": (A, {})}
+    comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
+    comparison.compare()
+    assert list(comparison.differing) == ["b"]
+    assert comparison.status()["warnings"] == ["b: differs from the majority at entry 11"]
+    peers["b"] = (A, {})
+    comparison.compare()
+    assert comparison.differing == {}
+    assert comparison.status()["fingerprint"] == {
+        "index": 11,
+        "value": A.hex(),
+        "in_sync": {"b": 11, "c": 11},
+    }
+
+
+def test_a_node_that_had_diverged_before_a_restart_stops_serving_at_once():
+    machine = types.SimpleNamespace(watch=Watch(History(1, A), "from before"), alias="default")
+    service = Service("abc")
+    Comparison(service, machine, None, None, None)
+    assert service.not_serving == ["from before"]
+
+
+def test_a_single_voter_reports_a_table_changed_by_hand_and_continues(monkeypatch):
+    comparison, reported = made("a", {}, monkeypatch=monkeypatch)
+    comparison.handle_edit("shop_order", 11)
+    assert comparison._service.not_serving == []
+    assert not comparison._watch.diverged
+    assert (reported[0].tables, reported[0].cause) == (["shop_order"], "not by an entry")
+    assert "shop_order" in comparison.status()["problems"][0]

@@ -1,0 +1,379 @@
+"""Each condition of a node has a name, a text, and commands that fix it. With most of them the node is not up."""
+
+import io
+import re
+import shlex
+import threading
+from pathlib import Path
+
+import msgspec
+import pytest
+from django.core.management import CommandError
+from django.test import override_settings
+from msgspec.structs import replace
+from rich.console import Console
+
+from raftlog import conf
+from raftlog.exceptions import NodeUnavailable
+from raftlog.management.commands.raft import Command
+from raftlog.management.output import Output, render_condition
+from raftlog.management.raft.status import show
+from raftlog.operations.status.conditions import CONDITIONS, STOP, describe_condition
+from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.status import collect, health, sentence
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
+from raftlog.raft.consensus.entries import EntryBatch, Run
+from raftlog.raft.log import open_storage
+from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
+from raftlog.utils import clock
+
+ADDRESSES = {"a": "ws://h:1", "b": "ws://h:2", "c": "ws://h:3"}
+WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
+CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
+
+
+def settings(**changes):
+    return conf.load_settings({"NODE_ID": "a", "MEMBERS": ADDRESSES} | changes)
+
+
+def status(node_id, **changes):
+    members = {
+        each: {"address": address, "voter": True, "incarnation": f"directory-{each}", "last_contact": 0.1}
+        for each, address in ADDRESSES.items()
+    }
+    return {
+        "node_id": node_id, "cluster_id": "f00", "incarnation": f"directory-{node_id}", "role": "follower",
+        "current_term": 3, "leader_id": "b", "commit_index": 9, "last_applied": 9, "problems": [], "members": members,
+        "configuration": CONFIGURATION, "address": ADDRESSES.get(node_id, WAITING_NODE["ADDRESS"]),
+    } | changes  # fmt: skip
+
+
+def report_of(config, reaches=None, **answers):
+    """The report of a cluster whose nodes give these answers: a status, or the text of an error."""
+
+    def ask(address):
+        places = {address: node_id for node_id, address in ADDRESSES.items()} | {None: config.node_id}
+        answer = answers.get(places.get(address), "[Errno 111] Connection refused")
+        if isinstance(answer, str):
+            raise NodeUnavailable(f"the node at {address} cannot be reached: {answer}")
+        return msgspec.convert(answer, NodeStatus)
+
+    return collect(config, ask, probe=reaches and (lambda nodes: reaches))
+
+
+def steps_of(condition):
+    return [f"{step['on']}$ {step['run'].removeprefix('python manage.py raft ')}" for step in condition["steps"]]
+
+
+RUN = ["c$ run"]
+RESTART = [f"c$ {STOP}", "c$ run"]
+DIVERGED = "this node's database has diverged since entry 5: "
+
+
+@pytest.mark.parametrize(
+    ("answer", "name", "steps"),
+    [
+        ("[Errno 111] Connection refused", "unreachable", RUN),
+        ("no answer within the time limit (close code 4408)", "hangs", RESTART),
+        ("timed out", "no_route", ["c$ status"]),
+        ("[Errno 113] No route to host", "no_route", ["c$ status"]),
+        ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate has expired", "wrong_certificate", RESTART),
+        (
+            "wrong secret: none of the 1 keys offered is among SECRET_KEYS here (close code 4401)",
+            "wrong_secret",
+            RESTART,
+        ),
+        ("cluster is 'x', here it is 'y' (close code 4402)", "wrong_name", RESTART),
+        (status("a"), "wrong_node", RESTART),
+        ({"cluster_id": "", "incarnation": "new"}, "emptied", ["b$ replace c ws://h:3"]),
+        ({"cluster_id": "bad"}, "other_cluster", [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "b$ add c ws://h:3"]),
+        ({"problems": ["the disk is full: no room"]}, "disk_full", []),
+        ({"problems": ["the disk is not responding: a write has taken over 1 s"]}, "disk_stalled", []),
+        ({"problems": ["its log is damaged: x"]}, "log_damaged", [f"c$ {STOP}", "c$ repair --execute", "c$ run"]),
+        ({"problems": ["repairing: does not vote or count until …"]}, "repairing", []),
+        (
+            {"problems": [f"{DIVERGED}it was modified outside the log", "no leader is known"]},
+            "diverged",
+            [f"c$ {STOP}", "c$ repair --database", "c$ run"],
+        ),
+        (
+            {"problems": [f"{DIVERGED}the command 'dice' version 1 gave a different result here"]},
+            "diverged_by_command",
+            [f"c$ {STOP}", "c$ repair --database --from-peers", "c$ run"],
+        ),
+        (
+            {
+                "problems": [
+                    text := "entry 7 is the command 'x' version 1, which this node does not know",
+                    f"apply: {text}",
+                ]
+            },
+            "unknown_entry",
+            RESTART,
+        ),
+        (
+            {"problems": ["apply: the write lock … process 12 for 9 s (it is stopped: kill -CONT 12 resumes it)"]},
+            "write_lock_held",
+            ["c$ kill -CONT 12"],
+        ),
+        (
+            {"problems": ["apply: entries 5-9: DatabaseError: database disk image is malformed"]},
+            "database_damaged",
+            [f"c$ {STOP}", "c$ repair --database", "c$ run"],
+        ),
+        ({"problems": ["apply: OperationalError: no such table"]}, "apply_fails", []),
+        ({"problems": ["no leader is known"]}, "cut_off", []),
+        ({"problems": ["something new"]}, "problem", []),
+    ],
+    ids=lambda value: value if isinstance(value, str) and value in CONDITIONS else "",
+)
+def test_a_node_with_this_condition_is_not_up(answer, name, steps):
+    answer = status("c", **answer) if isinstance(answer, dict) and "node_id" not in answer else answer
+    report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=answer)
+    first = next(condition for condition in report.conditions if condition["name"] == name)
+    assert (first["node_id"], steps_of(first)) == ("c", steps)
+    assert (report.voters_up, report.exit_code) == (2, 0)
+    assert health(report) == "2 of 3 up; none may fail."
+    assert [row.up for row in report.members] == [True, True, False]
+
+
+def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
+    diverged = {"problems": [f"{DIVERGED}something"]}
+    report = report_of(settings(), a=status("a", **diverged), b=status("b", role="leader"), c=status("c", **diverged))
+    assert (report.exit_code, health(report)) == (
+        1,
+        "1 of 3 up: writes still succeed, but fix the others before one more fails.",
+    )
+
+
+def test_a_diverged_database_is_reported_once_and_by_its_peers_only_while_its_node_is_silent():
+    peers = {"a": status("a", warnings=[f"c: {DIVERGED}something"]), "b": status("b", role="leader")}
+    report = report_of(settings(), **peers, c=status("c", problems=[f"{DIVERGED}something"]))
+    assert [(each["node_id"], each["name"]) for each in report.conditions] == [("c", "diverged")]
+    assert "warning" in [each["name"] for each in report_of(settings(), **peers).conditions]
+
+
+def test_a_cluster_whose_databases_have_all_diverged_starts_over_with_one_of_them():
+    diverged = {"problems": [f"{DIVERGED}it was modified outside the log"], "warnings": ["c: diverged, too"]}
+    report = report_of(
+        settings(), a=status("a", **diverged), b=status("b", role="leader", **diverged), c=status("c", **diverged)
+    )
+    (condition,) = report.conditions
+    assert (condition["name"], steps_of(condition)) == ("all_diverged", [f"b$ {STOP}", "b$ init --adopt", "b$ run"])
+    assert health(report) == "0 of 3 up: fix the problems below."
+
+
+def test_a_refused_host_without_a_leader_has_the_wrong_secret():
+    report = report_of(settings(NODE_ID="c"), a="wrong secret: … (close code 4401)", c=status("c", leader_id=""))
+    assert [each["node_id"] for each in report.conditions if each["name"] == "wrong_secret"] == ["c"]
+
+
+@pytest.mark.parametrize("here", ["b", "c"])
+def test_both_sides_name_the_host_with_the_wrong_secret(here):
+    refused = "wrong secret: … (close code 4401)"
+    answers = {"c": status("c", leader_id="")} if here == "c" else {"b": status("b", role="leader"), "a": status("a")}
+    report = report_of(settings(NODE_ID=here), **(dict.fromkeys("abc", refused) | answers))
+    assert [each["node_id"] for each in report.conditions if each["name"] == "wrong_secret"] == ["c"]
+    assert "no_majority" not in [each["name"] for each in report.conditions]  # nobody is gone
+
+
+def test_a_node_that_waits_to_be_added_is_shown_with_the_command_that_adds_it():
+    alone = status("d", cluster_id="", members={}, configuration=CONFIGURATION | {"voters": []}, leader_id="")
+    report = report_of(settings(**WAITING_NODE), d=alone, a=status("a"), b=status("b", role="leader"), c=status("c"))
+    (waits,) = report.conditions
+    assert (waits["name"], steps_of(waits)) == ("waits_to_be_added", ["b$ add d ws://h:4"])
+    assert health(report) == "3 of 3 up; one more may fail."
+
+
+def test_a_node_that_does_not_run_is_shown_with_the_reason_in_its_directory(tmp_path):
+    write_last_end(tmp_path, LastEnd("log_lost", "LogLost: the log ends at 0", 0))
+    here = settings(NODE_ID="c", DATA_DIR=str(tmp_path))
+    report = report_of(here, a=status("a"), b=status("b", role="leader"))
+    (down,) = report.conditions
+    assert (down["name"], steps_of(down)) == ("log_lost", ["c$ recover --rejoin", "c$ run", "b$ replace c ws://h:3"])
+    assert "the log ends at 0" in down["text"]
+    write_last_end(tmp_path, LastEnd("of a later version", "something new", 0))
+    assert [each["name"] for each in report_of(here, b=status("b")).conditions][-2:] == ["ended", "no_majority"]
+    write_last_end(tmp_path, LastEnd("removed", "it was removed from the cluster", 0))
+    report = report_of(
+        settings(**WAITING_NODE, DATA_DIR=str(tmp_path)), a=status("a"), b=status("b", role="leader"), c=status("c")
+    )
+    assert steps_of(report.conditions[0]) == ["d$ recover --rejoin", "d$ run", "b$ add d ws://h:4"]
+    forget_last_end(tmp_path)
+    assert report_of(here, a=status("a"), b=status("b", role="leader")).conditions[0]["name"] == "unreachable"
+
+
+def test_a_voter_with_older_code_is_up_and_named_once():
+    leader = status("b", role="leader")
+    leader["members"]["c"] |= {"lacks": ["shop.pay version 2"]}
+    report = report_of(settings(), a=status("a"), b=leader, c=status("c"))
+    (older,) = report.conditions
+    assert (older["name"], older["node_id"], steps_of(older), report.voters_up) == ("older_code", "c", RESTART, 3)
+
+
+def test_a_voter_with_a_wrong_clock_is_up_and_named_with_what_sets_it():
+    leader = status("b", role="leader")
+    leader["members"]["c"] |= {"clock_error": -3600.2, "has_wrong_clock": True}
+    leader["members"]["a"] |= {"clock_error": 0.2, "has_wrong_clock": False}
+    report = report_of(settings(), a=status("a"), b=leader, c=status("c"))
+    (wrong,) = report.conditions
+    assert (wrong["name"], wrong["node_id"], report.voters_up) == ("wrong_clock", "c", 3)
+    assert wrong["text"] == "has a clock that is 60 minutes behind the median of the voters' clocks"
+    assert steps_of(wrong) == ["c$ timedatectl set-ntp true"]
+
+
+def test_a_member_that_runs_twice_is_shown_with_both_processes():
+    leader = status("b", role="leader")
+    leader["members"]["c"] |= {"runs": ["process 1 on x", "process 1 on y"]}
+    (twice,) = report_of(settings(), a=status("a"), b=leader, c=status("c")).conditions
+    assert twice["name"] == "runs_twice"
+    assert "process 1 on x and process 1 on y" in twice["text"]
+    assert steps_of(twice) == [f"the copy of c$ {STOP}", "the copy of c$ recover --rejoin"]
+
+
+def test_a_lost_majority_is_shown_with_the_commands_that_recover_the_cluster():
+    report = report_of(settings(), a=status("a", leader_id="", problems=["no leader is known"]))
+    assert [each["name"] for each in report.conditions] == ["unreachable", "unreachable", "no_majority"]
+    assert steps_of(report.conditions[-1]) == [f"a$ {STOP}", "a$ recover --execute", "a$ run"]
+
+
+@pytest.mark.parametrize("error", ["timed out", "[Errno 111] Connection refused"])
+def test_a_node_that_another_host_reaches_is_partitioned_and_is_not_to_be_started(error):
+    reaches = {"a": {"b": "", "c": error}, "b": {"a": "", "c": ""}}
+    report = report_of(settings(), reaches, a=status("a"), b=status("b", role="leader"), c=error)
+    assert [(each["name"], each["node_id"], each["steps"]) for each in report.conditions] == [("partitioned", "c", [])]
+    show(report, Output(text := io.StringIO()))
+    assert re.search(r"from a +– +ok +(no route|refused)\nfrom b +ok +– +ok\n", text.getvalue())
+
+
+def test_a_partition_between_two_other_hosts_is_shown():
+    reaches = {"a": {"b": "", "c": ""}, "b": {"a": "", "c": ""}, "c": {"a": "", "b": "timed out"}}
+    report = report_of(settings(), reaches, a=status("a", role="leader"), b=status("b"), c=status("c"))
+    assert [(each["node_id"], each["text"]) for each in report.conditions] == [
+        ("b", "is running, but cannot be reached from c (timed out)")
+    ]
+
+
+def test_a_host_whose_certificate_all_refuse_blames_itself_and_offers_no_recovery():
+    refused = "[SSL: TLSV1_ALERT_UNKNOWN_CA] tlsv1 alert unknown ca"
+    report = report_of(settings(), a=status("a", leader_id=""), b=refused, c=refused)
+    assert [(each["name"], each["node_id"]) for each in report.conditions] == [("wrong_certificate", "a")]
+
+
+def test_no_recovery_is_offered_while_a_node_only_hangs():
+    hangs = "no answer within the time limit (close code 4408)"
+    report = report_of(settings(), a=status("a", leader_id=""), b=hangs)
+    assert [each["name"] for each in report.conditions] == ["hangs", "unreachable"]
+    assert "no majority" in health(report)
+
+
+def test_a_node_is_asked_at_each_of_its_known_addresses(monkeypatch):
+    """The log has the members' old addresses, and the settings have the new ones."""
+    old = status("a", leader_id="")
+    for member in old["members"].values():
+        member["address"] += "9"
+    report = report_of(settings(), a=old, b=status("b", members=old["members"]), c=status("c", members=old["members"]))
+    assert [row.address for row in report.members] == list(ADDRESSES.values())
+    assert {each["name"] for each in report.conditions} == {"moved", "election"}
+
+
+def test_the_directory_names_the_members_while_the_local_node_is_down(tmp_path):
+    """MEMBERS in the settings names only the first members."""
+    servers = {node_id: Server(ADDRESSES[node_id], node_id * 32) for node_id in "bc"}
+    entry = encode_configuration(Configuration("f" * 32, servers, ("b", "c")))
+    storage = open_storage(tmp_path, node_id="b", cluster="raftlog", new_incarnation="b" * 32, segment_bytes=1 << 16)
+    storage.log.append(EntryBatch(1, [Run(count=1, term=1, log_time=1)], [entry]))
+    storage.log.sync()
+    storage.close()
+    members = {"a": "ws://h:8", "b": ADDRESSES["b"]}
+    report = report_of(settings(NODE_ID="b", MEMBERS=members, DATA_DIR=str(tmp_path)))
+    assert [row.node_id for row in report.members] == ["b", "c"]
+    assert (report.voters, report.exit_code) == (2, 2)
+
+
+def test_a_member_that_only_the_leader_knows_is_asked():
+    old = status("a", role="follower")
+    del old["members"]["c"]
+    report = report_of(settings(), a=old, b=status("b", role="leader"), c=status("c"))
+    assert report.voters_up == 3
+
+
+@pytest.mark.parametrize("name", CONDITIONS)
+def test_each_command_of_a_condition_exists_and_has_its_own_line(name):
+    found = describe_condition(name, "c", address="ws://h:3", member="a", detail="x", pid=12)
+    text = io.StringIO()
+    report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=status("c"))
+    show(replace(report, conditions=[found]), Output(text))
+    for step in found["steps"]:
+        printed = [line.strip() for line in text.getvalue().splitlines()]
+        assert (f"# {STOP}" if step["run"] == STOP else step["run"]) in printed
+        if step["run"].startswith("python "):
+            words = shlex.split(step["run"])
+            assert words[:3] == ["python", "manage.py", "raft"]
+            try:
+                Command().create_parser("manage.py", "raft").parse_args(words[3:])
+            except CommandError as error:
+                raise AssertionError(step["run"]) from error
+
+
+def test_a_narrow_terminal_does_not_break_a_command():
+    output = Output(io.StringIO())
+    output.console = Console(file=output.stream, width=80, force_terminal=True, color_system=None)
+    address = "ws://a-host-with-a-long-name.somewhere.internal.example.org:8000"
+    output.show(render_condition(describe_condition("waits_to_be_added", "d", member="a", address=address)))
+    assert f"    python manage.py raft add d {address}" in output.stream.getvalue().splitlines()
+
+
+def test_status_shows_each_database_release_and_warns_if_they_differ():
+    old, new = {"database": "SQLite 3.40.1"}, {"database": "SQLite 3.53.4"}
+    answers = {"a": status("a", **old), "b": status("b", role="leader", **old), "c": status("c")}
+    assert "mixed_releases" not in [each["name"] for each in report_of(settings(), **answers).conditions]
+    report = report_of(settings(), **answers | {"c": status("c", **new)})
+    (condition,) = report.conditions
+    assert condition["text"].endswith("a has SQLite 3.40.1, b has SQLite 3.40.1, c has SQLite 3.53.4.")
+    assert report.voters_up == 3
+    output = Output(io.StringIO())
+    show(report, output)
+    assert "SQLite 3.40.1 on a, b\nSQLite 3.53.4 on c\n" in output.stream.getvalue()
+
+
+def test_the_reference_lists_the_conditions_with_which_a_voter_is_up():
+    page = (Path(__file__).parents[3] / "docs/reference/management.md").read_text()
+    section = page.partition("## What `raft status` says is wrong")[2].partition("\n## ")[0]
+    not_up, _, rest = section.partition("A voter still counts as up")
+    up, _, of_cluster = rest.partition("The conditions ")
+    names = [set(re.findall(r"`(\w+)`", part)) & set(CONDITIONS) for part in (not_up, up, of_cluster)]
+    assert set.union(*names) == set(CONDITIONS)
+    assert names[1] == {name for name, condition in CONDITIONS.items() if condition.is_up} - names[2]
+
+
+def test_unencrypted_traffic_is_reported_if_nothing_else_is_wrong():
+    well = {node_id: status(node_id, role="leader" if node_id == "b" else "follower") for node_id in ADDRESSES}
+    report = report_of(settings(), **well)
+    (readable,) = report.conditions
+    assert (readable["name"], report.voters_up, report.exit_code) == ("readable", 3, 0)
+    assert "ws://h:1, ws://h:2, ws://h:3" in readable["text"]
+    with override_settings(SILENCED_SYSTEM_CHECKS=["raftlog.W012"]):
+        assert report_of(settings(), **well).conditions == []
+
+
+def test_a_single_voter_without_a_node_process_has_no_condition():
+    report = report_of(conf.load_settings({"NODE_ID": "a"}))
+    assert report.conditions == []
+    assert "none is needed" in sentence(report)
+    assert health(report) == "Nothing is replicated."
+
+
+def test_the_report_does_not_wait_for_a_question_that_hangs():
+    """A query to a silent DNS server hangs like this. No time limit of raftlog ends it."""
+    asked_at, release = clock.monotonic(), threading.Event()
+
+    def ask(address):
+        if address == ADDRESSES["c"]:
+            release.wait(30)
+        return msgspec.convert(status("b", role="leader") if address == ADDRESSES["b"] else status("a"), NodeStatus)
+
+    report = collect(settings(), ask, timeout=0.1)
+    release.set()
+    assert clock.monotonic() - asked_at < 10
+    assert [each["name"] for each in report.conditions] == ["hangs"]

@@ -1,0 +1,207 @@
+"""A node process for tests: Daphne and the raft consumers over a service that echoes.
+
+    python -m tests.raft.transport.echo_node '{"node_id": "b", …}'
+
+Prints a line of JSON with its port once it listens; ends when its stdin does. It answers a RequestVote with a
+RequestVoteResponse that carries the same numbers, and an AppendEntries with the size of its payloads. It applies a
+proposal at once, and returns its body as the result.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any
+
+from raftlog.exceptions import NoLeader
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
+from raftlog.raft.server.deferred import run
+from raftlog.raft.server.ports import APPLIED, Outcome, PeerMessage, Proposal, not_proposed
+from raftlog.raft.transport.certificates import TlsFiles
+from raftlog.raft.transport.consumers import raft_application
+from raftlog.raft.transport.handshake import Identity
+from raftlog.raft.transport.local import LocalServer
+from raftlog.raft.transport.project_loop import ProjectLoop
+from raftlog.raft.transport.service import Inbound
+
+
+class EchoService:
+    """In place of a RaftServer. `last_log_index` of a RequestVote asks for an error: 666 a refusal, 5 a broken disk."""
+
+    def __init__(self, refuses: bool = False) -> None:
+        # Whether the node refuses every proposal, like a node without a leader.
+        self.refuses = refuses
+        self.state = self
+        self.stopping = False
+        # The messages that were counted on arrival, possibly before they were handled.
+        self.counted: list[PeerMessage] = []
+        self.connected: list[str] = []
+        self.disconnected: list[str] = []
+        self.arrivals: list[str] = []
+        # Proposals whose body starts with b"later" wait until a request "release".
+        self.held: list[tuple[list[bytes], Callable[[list[Outcome]], None]]] = []
+        # The bodies of all received proposals, in order.
+        self.proposed: list[str] = []
+        # The names of the connections' threads.
+        self.started: list[str] = []
+        # The errors that ended such threads.
+        self.died: list[str] = []
+
+    def share_lease(self) -> int:
+        return -1
+
+    def submit(self, message: PeerMessage, arrived_at: float, reply: Callable[[PeerMessage], None]) -> bool:
+        if type(message) is RequestVote:
+            if message.last_log_index == 666:
+                return False
+            if message.last_log_index == 5:
+                raise OSError(5, "the disk has failed")
+            reply(
+                RequestVoteResponse(
+                    message.term, message.recipient, message.sender, True, message.pre_vote, "", False, "x"
+                )
+            )
+            self.arrivals.append(f"rv{message.term}")
+        elif type(message) is AppendEntries:
+            size = message.entries.payload_bytes
+            reply(
+                AppendEntriesResponse(
+                    message.term, message.recipient, message.sender, True, size, 0, 0, message.round, "", 0, 0
+                )
+            )
+            self.arrivals.append(f"ae{size}")
+        return True
+
+    def serve(self, peer: str, messages: Any, arrived_at: float, reply: Callable[[PeerMessage], None]) -> bool:
+        taken: list[bool] = []
+        run([(lambda message: taken.append(self.submit(message, arrived_at, reply)), message) for message in messages])
+        return all(taken)
+
+    def arrived(self, message: PeerMessage, at: float) -> None:
+        self.counted.append(message)
+
+    def start_thread(self, name: str, main: Any, wake: Any) -> None:
+        self.started.append(name)
+
+        def run_main() -> None:
+            try:
+                main(lambda doing: None)
+            except OSError as error:  # a real node would end
+                self.died.append(str(error))
+
+        threading.Thread(target=run_main, name=name, daemon=True).start()
+
+    def peer_connected(self, peer_id: str) -> None:
+        self.connected.append(peer_id)
+
+    def peer_disconnected(self, peer_id: str) -> None:
+        self.disconnected.append(peer_id)
+
+    def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
+        self.proposed += [payload[33:53].decode() for payload in payloads]
+        if self.refuses:
+            done([not_proposed(payload[KEY], NoLeader, "none") for payload in payloads])
+        elif payloads[0][33:].startswith(b"later"):
+            self.held.append((payloads, done))
+        elif payloads[0][33:].startswith(b"never"):
+            pass
+        else:
+            threading.Thread(target=self._apply, args=(payloads, done)).start() if len(payloads) > 1 else self._apply(
+                payloads, done
+            )
+
+    def propose_here(self, proposals: list[Proposal]) -> None:
+        for proposal in proposals:
+            self.propose(*proposal)
+
+    def _apply(self, payloads: list[bytes], done: Callable[[list[Outcome]], None]) -> None:
+        done([Outcome(payload[KEY], APPLIED, 1, payload[33:]) for payload in payloads])
+
+    def release(self, arguments: dict[str, Any]) -> int:
+        held, self.held = self.held, []
+        for payloads, done in held:
+            self._apply(payloads, done)
+        return len(held)
+
+    def status(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        return {
+            "connected": self.connected,
+            "disconnected": self.disconnected,
+            "arrivals": self.arrivals,
+            "proposed": self.proposed,
+            "started": self.started,
+            "died": self.died,
+        }
+
+
+async def not_found(scope: dict[str, Any], receive: Any, send: Any) -> None:
+    if scope["type"] == "http":
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b"fallback"})
+    else:
+        await receive()
+        await send({"type": "websocket.accept"})
+        await send({"type": "websocket.send", "text": "fallback"})
+
+
+def main() -> None:
+    from raftlog.raft.transport.daphne import DaphneServer  # installs the reactor
+
+    given = json.loads(sys.argv[1])
+    service = EchoService(given.get("refuses", False))
+    identity = Identity(
+        given.get("node_id", "b"),
+        given.get("cluster", "c"),
+        [key.encode() for key in given.get("secret_keys", ["secret key of tests"])],
+        cluster_id=lambda: given.get("cluster_id", ""),
+        incarnation="incarnation-b",
+        commands={"buy": [1, 2]},
+        vendor="sqlite",
+    )
+    inbound = Inbound(
+        service,  # type: ignore[arg-type]  # it does what the tests need of a RaftServer
+        identity,
+        allow_peer=lambda node_id: node_id != "stranger",
+        requests={
+            "status": service.status,
+            "release": service.release,
+            "fail": lambda arguments: 1 // 0,
+            "refusals": lambda arguments: inbound.refusals.as_data(),
+        },
+        deferred_requests={
+            "deferred": lambda client, arguments, done: done(arguments),
+            "read_index": lambda client, arguments, done: done({"index": 7, "reason": ""}),
+        },
+        handshake_timeout=given.get("handshake_timeout", 5.0),
+        max_waiting_proposals=given.get("max_waiting_proposals", 1000),
+    )
+    application = raft_application(inbound, ProjectLoop(not_found))
+    local = LocalServer(inbound, given.get("unix_socket", ""))
+    if "unix_socket" in given:
+        local.listen()
+        local.start()
+
+    server = DaphneServer(
+        application,
+        "127.0.0.1",
+        given.get("port", 0),
+        tls=TlsFiles(*given["tls"]) if "tls" in given else None,
+        on_listening=lambda addresses: print(json.dumps({"port": addresses[0][1]}), flush=True),
+    )
+
+    def stop_with_stdin() -> None:
+        sys.stdin.read()
+        server.stop()
+
+    threading.Thread(target=stop_with_stdin, daemon=True).start()
+    server.run()
+    local.close()
+    inbound.close()
+    print("ended", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,96 @@
+"""Where a node listens, which addresses it refuses, and how it stops."""
+
+from __future__ import annotations
+
+import json
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftlog.exceptions import TransportError
+from raftlog.raft.transport.client import NodeClient
+from raftlog.raft.transport.local import remove_stale_socket
+from tests.raft.transport.conftest import SECRET, WAIT, EchoNode
+
+
+def failing(**options: Any) -> str:
+    """The error with which an echo node ends."""
+    with subprocess.Popen(
+        [sys.executable, "-m", "tests.raft.transport.echo_node", json.dumps(options)],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        cwd=Path(__file__).parents[3],
+    ) as process:
+        assert process.wait(WAIT) == 1
+        assert process.stdout is not None
+        assert process.stderr is not None
+        assert process.stdout.read() == ""
+        return process.stderr.read()
+
+
+def test_a_port_in_use_is_an_error() -> None:
+    """run() raises and says which address."""
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        port = other.getsockname()[1]
+        assert f"cannot listen on 127.0.0.1:{port}" in failing(port=port)
+
+
+def test_a_file_in_the_way_of_the_socket_is_an_error(tmp_path: Path) -> None:
+    """raftlog removes an old socket, but never another file."""
+    path = tmp_path / "node.sock"
+    path.write_text("precious")
+    assert "exists and is not a socket" in failing(unix_socket=str(path))
+    assert path.read_text() == "precious"
+
+
+def test_the_socket_of_a_killed_node_is_replaced(start_echo_node: Callable[..., EchoNode], tmp_path: Path) -> None:
+    """After kill -9 the socket's file stays, and the next node replaces it. A clean end removes it."""
+    path = tmp_path / "node.sock"
+    node = start_echo_node(unix_socket=str(path))
+    node.process.kill()
+    node.stop()
+    assert path.exists()
+    node = start_echo_node(unix_socket=str(path))
+    client = NodeClient(node.address("unix"), [SECRET], "c")
+    client.status()
+    assert node.stop() == "ended\n"
+    client.close()
+    assert not path.exists()
+
+
+def test_a_socket_in_use_is_left_alone(tmp_path: Path) -> None:
+    """A node does not remove the socket of a running process."""
+    path = str(tmp_path / "node.sock")
+    with socket.socket(socket.AF_UNIX) as other:
+        other.bind(path)
+        other.listen()
+        with pytest.raises(TransportError, match="another process listens"):
+            remove_stale_socket(path)
+    remove_stale_socket(path)
+    assert not Path(path).exists()
+    remove_stale_socket(path)
+
+
+def test_a_process_that_serves_nothing_imports_no_reactor() -> None:
+    """A process can have only one Twisted reactor. Only `raft run` may choose it."""
+    imported = "raftlog.raft.transport.client, raftlog.raft.transport.consumers"
+    program = f"import sys, {imported}; sys.exit('twisted' in sys.modules or 'daphne' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=WAIT).returncode == 0
+
+
+def test_a_server_that_was_stopped_before_run_ends_at_once() -> None:
+    """A signal that comes early still ends the process."""
+    program = (
+        "from raftlog.raft.transport.daphne import DaphneServer\n"
+        "server = DaphneServer(None, '127.0.0.1', 0)\n"
+        "server.stop()\n"
+        "server.run()\n"
+    )
+    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=WAIT).returncode == 0

@@ -1,0 +1,82 @@
+"""The write locks of application processes end with their connections."""
+
+import os
+import signal
+import subprocess
+import sys
+from unittest.mock import Mock
+
+import msgspec
+import pytest
+
+from raftlog.exceptions import FrameRefused
+from raftlog.raft.coordinator.messages import WriteLockClaim
+from raftlog.raft.transport.client_messages import Request
+from raftlog.raft.transport.leader_requests import LeaderRequests, is_running
+from raftlog.raft.transport.service import MAX_REQUESTS, ClientService, Inbound
+from tests.raft.transport.conftest import identity
+from tests.waiting import wait_until
+
+ONE, TWO = b"k" * 24, b"l" * 24
+
+
+def arguments(key=ONE, timeout=1.0):
+    return {"key": key, "claim": msgspec.structs.astuple(WriteLockClaim(key, "program", timeout, 1.0))}
+
+
+@pytest.fixture
+def state():
+    state = Mock(stopping=False)
+    state.coordinator.claims.open = {}
+    state.claim_write_lock.side_effect = lambda claim, done, is_busy: state.coordinator.claims.open.update(
+        {claim.key: 1}
+    )
+    state.release_write_lock.side_effect = state.coordinator.claims.open.pop
+    return state
+
+
+def test_the_write_locks_of_a_process_end_with_its_last_connection(state):
+    requests = LeaderRequests(state)
+    for client, key in (("old", ONE), ("old", TWO), ("new", TWO)):
+        requests.claim(client, arguments(key), print)
+    requests.client_gone("unknown")
+    requests.client_gone("old")
+    assert list(state.coordinator.claims.open) == [TWO]
+    requests.client_gone("new")
+    assert not state.coordinator.claims.open
+
+
+@pytest.mark.parametrize("wrong", [{"key": b"short"}, {"timeout": float("nan")}, {"timeout": -1.0}])
+def test_a_request_that_makes_no_sense_is_refused(state, wrong):
+    with pytest.raises(ValueError, match="24 bytes"):
+        LeaderRequests(state).claim("one", arguments(**wrong), print)
+    assert not state.coordinator.claims.open
+
+
+def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock(state):
+    """Otherwise the lock would end too early, or hold the whole cluster up."""
+    answers = []
+    deferred = LeaderRequests(state).deferred() | {"never": lambda client, arguments, done: None}
+    service = ClientService(
+        Inbound(Mock(state=state), identity("b"), deferred_requests=deferred), "client", Mock(), Mock()
+    )
+    service.put = answers.append
+    names = ["never"] * MAX_REQUESTS + ["take_write_lock", "renew_write_lock", "release_write_lock"]
+    requests = [Request(number, name, arguments()) for number, name in enumerate(names)]
+    service.serve(requests)
+    assert (state.claim_write_lock.call_count, state.release_write_lock.call_count) == (1, 1)
+    assert [answer.error for answer in answers] == ["Overloaded", ""]
+    with pytest.raises(FrameRefused, match="requests are pending"):  # their unread answers are limited all the same
+        service.serve(requests[-2:] * MAX_REQUESTS)
+
+
+@pytest.mark.skipif(not os.path.exists("/proc/self/task"), reason="this system has no /proc")
+def test_a_process_that_computes_is_running_and_a_stopped_or_dead_one_is_not():
+    with subprocess.Popen([sys.executable, "-S", "-c", "while True: pass"]) as process:
+        try:
+            wait_until(lambda: is_running(process.pid))
+            process.send_signal(signal.SIGSTOP)
+            wait_until(lambda: not is_running(process.pid))
+        finally:
+            process.kill()
+    assert not is_running(process.pid)
