@@ -20,6 +20,7 @@ from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.client.rejections import conflict
 from raftlog.commands import codec
+from raftlog.commands.propose import value_of
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionOutcomeUnknown
 from raftlog.raft.consensus.entries import proposal_key
@@ -101,7 +102,7 @@ def _outcome(proposal_id: str) -> Any:
         return None
     if found.status == FAILED:
         raise decode_failure(found.result)
-    return propose.value_of(found)
+    return value_of(found)
 
 
 def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:

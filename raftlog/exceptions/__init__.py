@@ -13,7 +13,7 @@ from raftlog.exceptions.base import *  # noqa: F403
 from raftlog.exceptions.base import RaftlogError
 
 if TYPE_CHECKING:
-    from raftlog.exceptions.database import *  # type: ignore[assignment]  # noqa: F403
+    from raftlog.exceptions.database import *  # noqa: F403
 else:
 
     def __getattr__(name):

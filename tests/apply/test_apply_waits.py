@@ -8,7 +8,7 @@ from django.db import OperationalError, connection, connections, transaction
 
 from raftlog.apply import batch as run_module
 from raftlog.apply import state_machine as apply_module
-from raftlog.apply.sqlite import guard
+from raftlog.backends.sqlite3.apply import deferred_keys
 from raftlog.commands.decorator import Command
 from raftlog.commands.registry import Registry
 from raftlog.exceptions import ApplyStopped
@@ -120,7 +120,7 @@ def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(sqlite, 
 
 
 def test_a_locked_database_is_waited_for(sqlite, monkeypatch):
-    monkeypatch.setattr(guard, "BUSY_TIMEOUT_MS", 1)
+    monkeypatch.setattr(deferred_keys, "BUSY_TIMEOUT_MS", 1)
     machine = new_machine("default")
     log = opened()
     log.add(commands.add_item, name="nail")

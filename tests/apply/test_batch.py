@@ -8,9 +8,9 @@ from contextlib import closing, suppress
 import pytest
 from django.db import IntegrityError, connection
 
-from raftlog.apply.sqlite import guard
 from raftlog.apply.state_machine import Mode
 from raftlog.apply.transactions.write_set import FORMAT, HAS_STATEMENTS, Statement, WriteSet, encode_write_set
+from raftlog.backends.sqlite3.apply import deferred_keys
 from raftlog.raft.consensus.entries import SCHEMA, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED
 from tests.apply.log import SESSION, apply_all, dump, empty, opened, value_or_failure
@@ -121,7 +121,7 @@ def compare_cuts(rng):
 
 def test_the_oracle_notices_where_nothing_watches(sqlite, monkeypatch):
     """Without the triggers the apply results depend on the batch. So these tests can fail."""
-    monkeypatch.setattr(guard, "watching_triggers", lambda number, key, **_: [])
+    monkeypatch.setattr(deferred_keys, "watching_triggers", lambda number, key, **_: [])
     whole, _ = run(violate_and_repair())
     alone, _ = run(violate_and_repair(), [1] * 14)
     assert whole != alone

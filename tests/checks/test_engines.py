@@ -8,6 +8,7 @@ from django.db import connections
 from django.test import override_settings
 
 from raftlog import checks
+from raftlog.backends.sqlite3 import checks as sqlite_checks
 from raftlog.commands.registry import registry
 
 OURS = "raftlog.backends.sqlite3"
@@ -66,7 +67,7 @@ def test_an_option_that_raftlog_cannot_use_is_reported(options, given, expected)
 
 
 def test_an_old_sqlite_is_an_error(options, monkeypatch):
-    monkeypatch.setattr(checks.sqlite3, "sqlite_version_info", (3, 34, 1))
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 34, 1))
     assert ids(checks.check_options(None)) == ["E017"]
 
 
@@ -138,10 +139,10 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
         raw.cursor.execute("DROP TRIGGER now")
-    monkeypatch.setattr(checks, "cannot_replay_virtual", lambda: "needs Python 3.12")
+    monkeypatch.setattr(sqlite_checks, "cannot_replay_virtual", lambda: "needs Python 3.12")
     [message] = look()
     assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
-    monkeypatch.setattr(checks, "can_switch_triggers_off", lambda: False)
+    monkeypatch.setattr(sqlite_checks, "can_switch_triggers_off", lambda: False)
     assert "trigger audit" in look()[1].msg
     assert checks.check_schema(None, databases=None) == []
 

@@ -24,24 +24,24 @@ from raftlog.uploads.change import FileChange, encode_change
 # Structs that never leave a process. Every other struct needs a fixture, and so does each type in its fields.
 IN_MEMORY = {
     "backends.postgresql.capture.stack.Change",
-    "cluster.report.SelfReported",  # only the base class of MemberReport
-    "consensus.log.UnstableEntries",
-    "consensus.progress.Inflight",
-    "consensus.raft.Ready",
-    "state_machine.batch.Entry",
-    "state_machine.metadata.applied.Applied",
-    "state_machine.metadata.running_hash.Link",
-    "storage.record.Draft",
-    "transport.client_calls.Proposal",
+    "operations.status.report.SelfReported",  # only the base class of MemberReport
+    "raft.consensus.log.UnstableEntries",
+    "raft.consensus.progress.Inflight",
+    "raft.consensus.raft.Ready",
+    "apply.batch.Entry",
+    "apply.metadata.applied.Applied",
+    "apply.metadata.running_hash.Link",
+    "raft.log.record.Draft",
+    "raft.transport.client_calls.Proposal",
 }
 # Named tuples that are sent or stored outside any struct.
 TUPLES = {
-    "fingerprints.differences.Row",
-    "state_machine.transactions.certify.ApplyResult",
-    "state_machine.transactions.fingerprint.Remainder",
+    "operations.divergence.differences.Row",
+    "apply.transactions.certify.ApplyResult",
+    "apply.transactions.fingerprint.Remainder",
 }
 # Modules whose structs stay in memory, or that need optional libraries or their own environment.
-SKIPPED = ("consensus.events", "backends.postgis", "backends.spatialite", "settings", "testing")
+SKIPPED = ("raft.consensus.events", "backends.postgis", "backends.spatialite", "settings", "testing")
 
 
 def name_of(kind):

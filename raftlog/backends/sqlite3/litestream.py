@@ -15,7 +15,7 @@ from typing import Final
 
 from django.db import connections
 
-from raftlog.snapshots.unreplicated import querying
+from raftlog.apply.administration import administration_of
 
 PROCESSES: Final = Path("/proc")
 DEFAULT_CONFIGURATION: Final = "/etc/litestream.yml"
@@ -27,7 +27,7 @@ def litestream_problem(alias: str) -> str:
     if connections[alias].vendor != "sqlite":
         return ""
     database = Path(connections[alias].settings_dict["NAME"]).resolve()
-    with querying(alias) as query:
+    with administration_of(connections[alias]).querying() as query:
         tables = [name for (name,) in query(_TABLES)]
     signs = [f"process {pid}" for pid in _processes_that_replicate(database)] + [f"table {name}" for name in tables]
     if not signs:

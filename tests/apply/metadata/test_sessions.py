@@ -6,8 +6,8 @@ import pytest
 from django.db import connection
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
+from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata import sessions as sessions_module
-from raftlog.apply.metadata.applied import DIALECTS
 from raftlog.apply.metadata.sessions import NONE_RESULT, SESSION_TABLES, SESSION_TTL, Result, Sessions, read_sessions
 from raftlog.exceptions import ApplyStopped
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
@@ -33,7 +33,7 @@ class Transactions:
     def __init__(self):
         self.cursor = sqlite3.connect(":memory:").cursor(SQLiteCursorWrapper)
         for statement in SESSION_TABLES:
-            self.cursor.execute(statement.format(**DIALECTS["sqlite"]))
+            self.cursor.execute(statement.format(**dialect_of("sqlite")))
         self.committed = b""
         self.rollback()
 

@@ -11,7 +11,7 @@ from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot.database import run_upkeep
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions import SnapshotError
-from raftlog.operations.backup.adopt import refuse_missing_privileges
+from raftlog.operations.backup.adopt import refuse_unreplicable
 from raftlog.operations.backup.store import BackupError
 from raftlog.snapshots import make as snapshots
 from tests import services
@@ -103,7 +103,7 @@ def test_forced_row_security_is_reported_until_the_node_has_its_own_role(host):
     assert problems_of_this_host(ALIAS) == []
     host.settings.direct_connection = ""
     with pytest.raises(BackupError, match=r"table note has FORCE ROW LEVEL SECURITY.*CREATE ROLE .* BYPASSRLS"):
-        refuse_missing_privileges(ALIAS)
+        refuse_unreplicable(ALIAS)
 
 
 def test_upkeep_runs_as_the_role_that_asked_for_it(host):

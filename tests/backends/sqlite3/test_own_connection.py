@@ -8,9 +8,9 @@ import pytest
 from django.db import connections
 from django.db.backends.signals import connection_created
 
-from raftlog.backends.sqlite3.schema.computed import computed_by_sqlite
+from raftlog.apply.administration import administration_of
+from raftlog.backends.sqlite3.schema.computed import computed_values
 from raftlog.exceptions import SnapshotError
-from raftlog.management.raft.verify import _check_sqlite
 from raftlog.operations.divergence.cluster_digest import DIFFERENT, IDENTICAL, difference_lines, report, sentence
 from raftlog.operations.divergence.digest import Digest, PinnedReader
 from raftlog.operations.divergence.scan import Scanner
@@ -53,7 +53,7 @@ def with_prices(database, *statements):
 
 
 def problems(database):
-    return _check_sqlite(ALIAS, database.connection.settings_dict["NAME"])[1]
+    return administration_of(database.connection).check_integrity()[1]
 
 
 @pytest.mark.parametrize("page_size", [4096, 8192])
@@ -170,7 +170,7 @@ def test_expressions_and_conditions_are_read_from_the_text_of_an_index():
             CREATE INDEX "i,(" ON "t(" (a, substr(a, 1, 2) /* ) */ DESC, "desc" || ',)' -- x
             ) WHERE (a > 1) OR v"""
         )
-        assert computed_by_sqlite(connection, "t(") == {
+        assert computed_values(connection, "t(") == {
             "index i,(, part 0": "CASE WHEN (a > 1) OR v THEN 1 END",
             "index i,(, part 2": "CASE WHEN (a > 1) OR v THEN substr(a, 1, 2) END",
             "index i,(, part 3": """CASE WHEN (a > 1) OR v THEN "desc" || ',)' END""",

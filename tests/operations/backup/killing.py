@@ -57,6 +57,7 @@ django.setup()
 from django.contrib.sessions.models import Session  # noqa: E402
 
 import raftlog.backends  # noqa: E402
+from raftlog.apply.administration import administration_of  # noqa: E402
 from raftlog.apply.metadata.tables import IdempotencyKey  # noqa: E402
 from raftlog.client.this_process import set_current_node  # noqa: E402
 from raftlog.conf import load_settings  # noqa: E402
@@ -67,7 +68,7 @@ from raftlog.operations.backup.survivors import read_directory  # noqa: E402
 from raftlog.raft.consensus.configuration import Server, encode_configuration  # noqa: E402
 from raftlog.raft.consensus.entries import EntryBatch, Run  # noqa: E402
 from raftlog.raft.log import open_storage  # noqa: E402
-from raftlog.snapshots.unreplicated import inspect_database, querying  # noqa: E402
+from raftlog.snapshots.unreplicated import inspect_database  # noqa: E402
 from tests.backends.postgresql import connect  # noqa: E402
 
 # Killing
@@ -219,7 +220,7 @@ def damage_log():
 
 
 def has(rows):
-    with querying("default") as query:
+    with administration_of(connections["default"]).querying() as query:
         assert sorted(key for (key,) in query("SELECT session_key FROM django_session")) == rows
 
 

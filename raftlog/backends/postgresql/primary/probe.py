@@ -16,7 +16,7 @@ from psycopg import errors
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.locks import gate
+from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.watched import WatchedConnection
 
 TIMEOUT: Final = 2  # seconds to connect, and again to commit

@@ -16,7 +16,8 @@ from typing import IO, Any, Final
 
 import psycopg
 
-from raftlog.apply.transactions.table_schema import READ_ONLY_EXTENSION_SQL, quoted
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.postgresql.schema.table_schema import READ_ONLY_EXTENSION_SQL
 from raftlog.backends.postgresql.snapshot.sql_dump import EXTENSION_ROWS, PREAMBLE, heading
 
 _TABLES: Final = f"""
