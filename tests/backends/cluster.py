@@ -55,9 +55,9 @@ class Host:
         """Applying here would wait for the transaction that is open."""
         return self.connection.local_transaction.write_lock.held
 
-    def allocate_keys(self, draw) -> AllocatedKeys:
-        first = max(draw.counter, self.cluster.sequences.get(draw.table, 0)) + 1
-        self.cluster.sequences[draw.table] = first + draw.count - 1
+    def allocate_keys(self, key_request) -> AllocatedKeys:
+        first = max(key_request.counter, self.cluster.sequences.get(key_request.table, 0)) + 1
+        self.cluster.sequences[key_request.table] = first + key_request.count - 1
         return AllocatedKeys(first, self.cluster.term)
 
     def read_lease(self) -> None:
@@ -98,7 +98,7 @@ class Cluster:
 
     def __init__(self, directory, count: int, **options) -> None:
         self.entries: list[bytes] = []  # the log: a host appends to it when it commits
-        self.sequences: dict[str, int] = {}  # the last key that was drawn for each table in `term`
+        self.sequences: dict[str, int] = {}  # the last key that was allocated for each table in `term`
         self.term = 1
         self.hosts = [
             Host(self, f"host{number}", directory / f"{number}.sqlite3", **options) for number in range(count)

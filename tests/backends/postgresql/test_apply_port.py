@@ -34,7 +34,7 @@ def terminate(raw):
         other.execute("SELECT pg_terminate_backend(%s, 60000)", [raw.info.backend_pid])
 
 
-def test_a_transaction_whose_session_ends_without_a_message_is_no_failover(host):
+def test_a_transaction_whose_session_ends_without_a_message_is_not_a_failover(host):
     with pytest.raises(OperationalError) as caught, transaction.atomic(host.name):  # noqa: PT012 (one block)
         host.run("UPDATE worded SET n = 5")
         terminate(raw := host.connection.connection)
@@ -45,7 +45,7 @@ def test_a_transaction_whose_session_ends_without_a_message_is_no_failover(host)
     assert host.run("SELECT n FROM worded") == [(1,), (1,)]
 
 
-def test_a_session_that_ends_after_the_entry_is_no_reason_to_retry(host, monkeypatch):
+def test_a_session_that_ends_after_the_entry_causes_no_retry(host, monkeypatch):
     def commit_and_terminate(*arguments):
         result = commit(*arguments)
         terminate(host.connection.connection)

@@ -32,7 +32,7 @@ def applied(log, sizes=()):
         return apply_all(machine, log.payloads, sizes)
 
 
-def test_equal_notifications_of_different_entries_are_not_folded(tmp_path, log):
+def test_equal_notifications_of_different_entries_are_not_merged(tmp_path, log):
     with replicated("postgresql", tmp_path) as other:
         other.execute("LISTEN work")
         for number, payloads in enumerate(["ab", "c", "bd"], 1):

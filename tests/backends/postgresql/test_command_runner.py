@@ -139,7 +139,7 @@ def test_a_command_may_change_the_schema(other):
     assert commands.run_sql.propose(sql="SELECT count(*) FROM rack") == [0]
 
 
-def test_equal_notifications_are_folded_only_within_a_command(other):
+def test_equal_notifications_are_merged_only_within_a_command(other):
     other.execute("LISTEN work")
     for _ in range(2):
         commands.run_sql.propose(sql="SELECT pg_notify('work', 'd'), pg_notify('work', 'd')")

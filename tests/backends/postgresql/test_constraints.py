@@ -73,7 +73,7 @@ CASES = {
         "INSERT INTO p VALUES ('ada'); CREATE TABLE c (id int PRIMARY KEY, p hidden.citext REFERENCES p)",
         *("INSERT INTO c VALUES (1, 'ADA')", "DELETE FROM p"),
     ),
-    "an inheriting table is no parent": (
+    "an inheriting table is not a parent": (
         15,
         ONE_PARENT
         + "CREATE TABLE heir () INHERITS (p); INSERT INTO heir VALUES (1); CREATE TABLE c (p int REFERENCES p)",

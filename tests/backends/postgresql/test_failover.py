@@ -185,7 +185,7 @@ def test_a_prepared_transaction_that_is_aborted_because_its_session_was_terminat
     assert ([cause.sqlstate for _, cause in errors], is_closed, rows) == (["57P01"], True, 0)
 
 
-def test_a_session_that_is_terminated_after_its_database_was_locked_is_no_failover(cluster):
+def test_a_session_that_is_terminated_after_its_database_was_locked_is_not_a_failover(cluster):
     primary, follower = cluster.hosts
     allow = f"ALTER DATABASE {primary.connection.settings_dict['NAME']} ALLOW_CONNECTIONS"
 

@@ -61,7 +61,7 @@ def names(database):
     return [name for (name,) in database.run("SELECT name FROM parent ORDER BY name")]
 
 
-def test_a_snapshot_takes_rows_schema_versions_and_keys_back_under_an_open_connection(database, tmp_path):
+def test_a_snapshot_restores_rows_schema_versions_and_keys_under_an_open_connection(database, tmp_path):
     stand_at(database, 7)
     header = snapshot_of(tmp_path / "snapshot")
     assert (header.vendor, header.index, header.rows["parent"]) == ("postgresql", 7, 1)
@@ -179,7 +179,7 @@ def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     at = machine.position()
     index = machine.last_applied
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", lambda index, term: LogBase(index=index, term=term))
-    machine.notice_other_writers()  # the first look has nothing to compare with
+    machine.notice_other_writers()  # the first check has nothing to compare with
     changes = machine.watch.changes
     apply_all(machine, [NO_OP_PAYLOAD, NO_OP_PAYLOAD])
     snapshots.install_into(machine, tmp_path / "snapshot")

@@ -112,7 +112,7 @@ def test_each_statement_that_writes_becomes_an_entry(database):
 def test_settings_hold_until_their_transaction_ends(hosts):
     one, two = hosts
     one.run("INSERT INTO worded VALUES ('a', 1), ('b', 1)")
-    look = "SELECT current_setting('x.l', true), current_setting('x.s', true), current_setting('x.u', true)"
+    query = "SELECT current_setting('x.l', true), current_setting('x.s', true), current_setting('x.u', true)"
     with transaction.atomic(one.alias):
         one.run("SET LOCAL x.l = 'local'")
         one.run("SELECT set_config(%s, 'set', true)", "x.s")
@@ -121,8 +121,8 @@ def test_settings_hold_until_their_transaction_ends(hosts):
         two.run("INSERT INTO parent (name) VALUES ('other')")
         one.catch_up()
         one.run("UPDATE worded SET n = 2 WHERE word = 'a'")
-        assert one.run(look) == [("local", "set", "session")]
-    assert one.run(look) == [("", "", "session")]
+        assert one.run(query) == [("local", "set", "session")]
+    assert one.run(query) == [("", "", "session")]
 
 
 def test_a_write_with_a_setting_in_it_is_committed_once_and_without_an_error(hosts):
@@ -138,18 +138,18 @@ def test_a_lasting_setting_keeps_the_value_that_it_got_in_the_transaction(hosts)
         one.run("SELECT set_config(%s, nextval('child_id_seq')::text, %s), set_config('x.l', 'a', true)", "x.n", False)
         one.run("SELECT pg_catalog.set_config('x.rows', (SELECT count(*) FROM plain)::text, false)")
         one.run("SET LOCAL x.n = 'local'; INSERT INTO plain (a) VALUES ('a')")
-    look = "SELECT current_setting('x.n'), current_setting('x.rows'), current_setting('x.l')"
-    assert one.run(look) == [("1", "0", "")]
+    query = "SELECT current_setting('x.n'), current_setting('x.rows'), current_setting('x.l')"
+    assert one.run(query) == [("1", "0", "")]
 
 
 def test_set_config_takes_casts_and_other_words_for_its_flag(hosts):
     one = hosts[0]
-    look = "SELECT current_setting('x.a'), current_setting('x.b'), current_setting('x.c'), current_setting('x.d')"
+    query = "SELECT current_setting('x.a'), current_setting('x.b'), current_setting('x.c'), current_setting('x.d')"
     with transaction.atomic(one.alias):
         one.run("SELECT set_config('x.a', 'a', true::boolean), set_config('x.b', 'b', 'yes')")
         one.run("SELECT set_config(%s::text, %s::text, %s::bool), set_config('x.d', 'd', '0')", "x.c", "c", False)
-        assert one.run(look) == [("a", "b", "c", "d")]
-    assert one.run(look) == [("", "", "c", "d")]
+        assert one.run(query) == [("a", "b", "c", "d")]
+    assert one.run(query) == [("", "", "c", "d")]
 
 
 @pytest.mark.parametrize(

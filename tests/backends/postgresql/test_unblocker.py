@@ -59,7 +59,7 @@ def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_l
 
 
 @pytest.mark.parametrize(
-    ("sql", "waited", "is_spared"),
+    ("sql", "waited", "is_exempt"),
     [
         ("SELECT * FROM item", 0.0, True),
         ("LOCK item, raftlog_appliedindex, raftlog_fragments IN ACCESS SHARE MODE", 0.0, True),  # as pg_dump does
@@ -68,7 +68,7 @@ def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_l
         ("SELECT * FROM item FOR UPDATE", 0.0, False),
     ],
 )
-def test_a_reader_that_is_not_raftlogs_gets_the_delay_of_a_standby(sql, waited, is_spared):
+def test_a_reader_that_is_not_raftlogs_gets_the_delay_of_a_standby(sql, waited, is_exempt):
     tables = "; ".join(f"CREATE TABLE {name} (a int)" for name in ("item", "raftlog_appliedindex", "raftlog_fragments"))
     database = postgresql.settings(1, tables)
     with ExitStack() as stack:
@@ -84,7 +84,7 @@ def test_a_reader_that_is_not_raftlogs_gets_the_delay_of_a_standby(sql, waited, 
             "pid": applying_pid,
         }
         [blocker] = wait_until(lambda: watcher.execute(unblocking._UNBLOCK, arguments).fetchall())
-        assert (blocker[0], not blocker[-1]) == (pid, is_spared)
+        assert (blocker[0], not blocker[-1]) == (pid, is_exempt)
         with suppress(psycopg.OperationalError):
             reader.execute("COMMIT")
         migration.join(30)

@@ -36,12 +36,12 @@ def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
         host.connection.connection.create_function("row", 0, lambda: held.append(is_used_by_this_thread(local)))
         sqlite3.Connection.set_authorizer(host.connection.connection, authorize)
 
-        def draw_key():
+        def allocate_key():
             with Effects(), transaction.atomic(host.name):
                 assert host.connection.automatic_keys("parent", 1) == [1]
 
         uses = {
-            "key": draw_key,
+            "key": allocate_key,
             "write": lambda: host.run("INSERT INTO plain VALUES (1, 1), (2, 2), (3, 3)"),
             "read": lambda: host.run("SELECT a, row() FROM plain"),
             "row by row": lambda: list(host.connection.connection.execute("SELECT b, row() FROM plain")),

@@ -382,7 +382,7 @@ def test_the_raw_connection_ends_its_with_block_through_the_log(database):
                 raise LookupError
 
     with pytest.raises(LookupError):
-        add("taken back", fails=True)
+        add("rolled back", fails=True)
     raw.commit()
     assert database.run("SELECT name FROM parent") == []
     add("kept", fails=False)

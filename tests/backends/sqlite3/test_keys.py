@@ -25,7 +25,7 @@ def rows(cluster):
     return dict(things(cluster.hosts[0]).values_list("pk", "name"))
 
 
-def drawn(host, name):
+def insert_allocated(host, name):
     """Insert a row as an optimistic transaction does."""
     with Effects() as effects, transaction.atomic(host.name):
         effects.outer = None  # another process
@@ -34,7 +34,7 @@ def drawn(host, name):
 
 def test_every_kind_of_insert_continues_the_same_keys(cluster):
     inserts = [
-        drawn,
+        insert_allocated,
         lambda host, name: host.run(RAW, name),
         lambda host, name: things(host).create(name=name),
         lambda host, name: things(host).bulk_create([Thing(name=name)]),
@@ -56,25 +56,25 @@ def test_a_single_insert_does_not_reuse_the_key_of_a_row_that_its_host_has_never
 
 def test_optimistic_transactions_insert_side_by_side(cluster):
     one, two, three = cluster.hosts
-    drawn(one, "first")
+    insert_allocated(one, "first")
     two.catch_up()
     with Effects(), transaction.atomic(two.name):
         assert [each.pk for each in things(two).bulk_create([Thing(name="a"), Thing(name="b")])] == [2, 3]
-        assert drawn(three, "c") == 4
+        assert insert_allocated(three, "c") == 4
     assert rows(cluster) == {1: "first", 2: "a", 3: "b", 4: "c"}
 
 
 @pytest.mark.parametrize("ignores", [False, True], ids=["insert", "insert or ignore"])
 @pytest.mark.parametrize("is_applied", [False, True], ids=["behind", "caught up"])
-def test_a_drawn_key_that_the_counter_has_passed_is_a_conflict(cluster, monkeypatch, ignores, is_applied):
+def test_an_allocated_key_that_the_counter_has_passed_is_a_conflict(cluster, monkeypatch, ignores, is_applied):
     one, two, _ = cluster.hosts
     allocate_keys = one.allocate_keys
 
-    def overtaken(draw):
+    def overtaken(key_request):
         things(two).create(name="same key" if ignores else "higher key", pk=None if ignores else 100)
         if is_applied:
             one.catch_up()
-        return allocate_keys(draw)
+        return allocate_keys(key_request)
 
     monkeypatch.setattr(one, "allocate_keys", overtaken)
     with pytest.raises(TransactionConflict, match="has passed key 1"), Effects(), transaction.atomic(one.name):
@@ -85,15 +85,15 @@ def test_a_drawn_key_that_the_counter_has_passed_is_a_conflict(cluster, monkeypa
 @pytest.mark.parametrize("is_overtaken", [False, True])
 def test_a_key_from_a_deposed_leader_commits_only_if_it_is_the_highest(cluster, is_overtaken):
     one, two, _ = cluster.hosts
-    drawn(one, "first")
+    insert_allocated(one, "first")
 
     @transaction.atomic(one.name)
     def work():
         assert things(one).create(name="old leader's").pk == 2
         cluster.elect()
         if is_overtaken:
-            cluster.sequences["thing"] = 2  # another transaction has drawn that key, and was rolled back
-            assert drawn(two, "new leader's") == 3
+            cluster.sequences["thing"] = 2  # another transaction has allocated that key, and was rolled back
+            assert insert_allocated(two, "new leader's") == 3
 
     with Effects(), pytest.raises(TransactionConflict) if is_overtaken else nullcontext():
         work()
@@ -105,47 +105,47 @@ def test_a_transaction_with_both_kinds_of_keys_depends_on_the_whole_table(cluste
 
     @transaction.atomic(one.name)
     def work(meanwhile):
-        things(one).create(name="drawn")
+        things(one).create(name="allocated")
         one.run(RAW, "raw")
-        things(one).create(name="drawn again")
+        things(one).create(name="allocated again")
         meanwhile()
 
     with Effects(), pytest.raises(TransactionConflict):
-        work(lambda: drawn(two, "other"))
+        work(lambda: insert_allocated(two, "other"))
     with Effects():
         work(lambda: None)
-    assert rows(cluster) == {4: "other", 5: "drawn", 6: "raw", 7: "drawn again"}
+    assert rows(cluster) == {4: "other", 5: "allocated", 6: "raw", 7: "allocated again"}
 
 
 def test_a_counter_that_is_set_back_restarts_the_leaders_sequence(cluster):
     host, epochs = cluster.hosts[0], []
     allocate_keys = host.allocate_keys
-    host.allocate_keys = lambda draw: epochs.append((draw.epoch, draw.counter)) or allocate_keys(draw)
-    drawn(host, "a")
-    drawn(host, "b")
+    host.allocate_keys = lambda request: epochs.append((request.epoch, request.counter)) or allocate_keys(request)
+    insert_allocated(host, "a")
+    insert_allocated(host, "b")
     host.script("DELETE FROM thing; DELETE FROM sqlite_sequence WHERE name = 'thing'")
-    drawn(host, "c")
+    insert_allocated(host, "c")
     assert epochs == [(1, 0), (1, 1), (len(cluster.entries) - 1, 0)]
 
 
 def test_a_key_from_before_a_migration_does_not_take_the_place_of_one_from_the_restarted_sequence(cluster):
     one, two, _ = cluster.hosts
-    drawn(one, "first")
+    insert_allocated(one, "first")
     two.catch_up()
     two.run("ALTER TABLE thing ADD COLUMN colour text")
 
-    def answer_from_before_the_migration(draw):
+    def answer_from_before_the_migration(key_request):
         one.catch_up()
         return AllocatedKeys(2, cluster.term)
 
-    def answer_while_the_other_commits(draw):
+    def answer_while_the_other_commits(key_request):
         with suppress(TransactionConflict):
-            drawn(one, "before the migration")
+            insert_allocated(one, "before the migration")
         two.catch_up()
         return AllocatedKeys(2, cluster.term)
 
     one.allocate_keys, two.allocate_keys = answer_from_before_the_migration, answer_while_the_other_commits
-    assert drawn(two, "after the migration") == 2
+    assert insert_allocated(two, "after the migration") == 2
     assert rows(cluster) == {1: "first", 2: "after the migration"}
 
 

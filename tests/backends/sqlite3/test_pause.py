@@ -168,10 +168,10 @@ def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
     cluster.assert_equal()
 
 
-def test_a_small_transaction_does_not_hold_its_hosts_write_lock_while_it_draws_keys(cluster):
+def test_a_small_transaction_does_not_hold_its_hosts_write_lock_while_it_allocates_keys(cluster):
     host, held = cluster.hosts[0], []
     allocate_keys = host.allocate_keys
-    host.allocate_keys = lambda draw: held.append(host.holds_locks) or allocate_keys(draw)
+    host.allocate_keys = lambda key_request: held.append(host.holds_locks) or allocate_keys(key_request)
     with Effects(), transaction.atomic(host.name):
         for _ in range(3):
             with transaction.atomic(host.name):

@@ -98,7 +98,7 @@ def test_a_single_statement_is_certified_by_what_it_read_too(database):
         ("DELETE FROM folder WHERE id = 1", "INSERT INTO leaf (id, folder_id) VALUES (9, 1)"),
     ],
 )
-def test_a_statement_that_a_savepoint_took_back_still_conflicts_by_its_foreign_key(database, undone, meanwhile):
+def test_a_statement_that_a_savepoint_rolled_back_still_conflicts_by_its_foreign_key(database, undone, meanwhile):
     """Found by the simulation. After `meanwhile`, the statement `undone` would have failed."""
     database.run("CREATE TABLE folder (id integer PRIMARY KEY)")
     database.run("CREATE TABLE leaf (id integer PRIMARY KEY, folder_id integer REFERENCES folder (id))")
@@ -144,7 +144,7 @@ def test_an_insert_of_nothing_is_certified_by_its_table(database):
         ("INSERT INTO plain SELECT count(*), 0 FROM parent", "INSERT INTO parent (name) VALUES ('n')", CONFLICT),
         ("INSERT INTO plain SELECT count(*), 0 FROM parent", "INSERT INTO worded VALUES ('n', 1)", APPLIED),
         # unique values and keys
-        # A key that was not drawn from the leader depends on the table's counter.
+        # A key that was not allocated by the leader depends on the table's counter.
         ("INSERT INTO parent (name) VALUES ('x')", "INSERT INTO parent (id, name) VALUES (9, 'y')", CONFLICT),
         ("INSERT INTO worded VALUES ('x', 1)", "INSERT INTO worded VALUES ('y', 1)", APPLIED),
         ("INSERT INTO worded VALUES ('x', 1)", "INSERT INTO worded VALUES ('x', 2)", UNIQUE),
@@ -263,7 +263,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
     assert issubclass(UniqueConflict, IntegrityError)
 
 
-def test_a_single_statement_is_run_again_until_it_fits(database):
+def test_a_single_statement_is_retried_until_it_commits(database):
     class Interloper:
         """Commits another entry before this transaction's, twice."""
 

@@ -100,7 +100,7 @@ write_lock.release()
 
 
 class Writer:
-    """Another process that takes the write lock, and gives it back when the test says so."""
+    """Another process that takes the write lock, and releases it when the test says so."""
 
     def __init__(self, path) -> None:
         command = [sys.executable, "-c", WRITER, str(path)]

@@ -51,8 +51,8 @@ class Attempt:
     base: int = -1
     ending: Ending = Ending.OPEN
     error: str = ""
-    # The host's applied index when the transaction first drew keys from the leader, if it did.
-    drew_at: float = inf
+    # The host's applied index when the transaction first had keys allocated by the leader, if it did.
+    allocated_at: float = inf
     # When it began, and when the application learned that it was applied. See Simulation.moment().
     began_at: float = 0.0
     acknowledged_at: float = inf

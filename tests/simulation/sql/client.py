@@ -85,9 +85,9 @@ class SqlClient:
             self.attempt.entries.append(payload[KEY])
             self.workload.proposed[payload[KEY]] = self.attempt
 
-    def drawing(self) -> None:
-        self.simulation.count("keys drawn")
-        self.attempt.drew_at = min(self.attempt.drew_at, self.node.machine.last_applied)
+    def allocating(self) -> None:
+        self.simulation.count("keys allocated")
+        self.attempt.allocated_at = min(self.attempt.allocated_at, self.node.machine.last_applied)
 
     def known_commit(self) -> int:
         return self.node.raft.commit_index if self.node.is_up else 0

@@ -61,7 +61,7 @@ class _Hold:
     node: SimulatedNode
     since: float  # virtual time
     circumstances: tuple[Any, ...]
-    # Whether the transaction had not yet drawn keys or proposed an entry.
+    # Whether the transaction had not yet allocated keys or proposed an entry.
     is_from_the_start: bool
     granted_at: int = 0
     # When the newest report was sent whose answer confirmed the claim, and what the leader's log had as its last write.
@@ -122,14 +122,14 @@ class Holders:
             yield
 
     def _report_arrived(self, raft: Raft, report: CoordinatorRequest) -> None:
-        self._look()
+        self._check_holders()
         if report.claims:
             self._last_writes.setdefault((report.sender, report.term, report.sent_at), self._last_write(raft))
         position = self._sent[report.sender, report.sent_at].index([each.key for each in report.claims])
         self._note_order(self._reported_at, report.sender, (report.sent_at, position))
 
     def _answer_arrived(self, holder: CoordinatorResponse) -> None:
-        self._look()
+        self._check_holders()
         self._note_order(self._answered_at, holder.recipient, holder.sent_at)
         for hold in filter(None, map(self._holds.get, holder.granted)):
             if holder.sent_at > hold.confirmed_at:
@@ -160,7 +160,7 @@ class Holders:
         each = [(one.node_id, one.lives, one.connections_lost, one.raft.leader_id) for one in (node, leader)]
         return leader.raft.current_term, self._simulation.counters["fault: clock-jump"], *each
 
-    def _look(self) -> None:
+    def _check_holders(self) -> None:
         """Note which holders are disturbed by now, and which have ended their lock with their entry."""
         leader = self._simulation.leader()
         for hold in self._open:
@@ -178,20 +178,20 @@ class Holders:
     def claimed(self, process: Process, claim: WriteLockClaim) -> None:
         if claim.key not in self._holds:
             node, attempt = process.client.node, process.client.attempt
-            is_first = not attempt.entries and attempt.drew_at == inf
+            is_first = not attempt.entries and attempt.allocated_at == inf
             hold = _Hold(claim, process, node, self._simulation.now, self._circumstances(node), is_first)
             self._holds[claim.key] = hold
             if not claim.rows:
                 self._open.append(hold)
 
     def released(self, key: bytes) -> None:
-        self._look()
+        self._check_holders()
         if (hold := self._holds.get(key)) is not None:
             hold.is_over = True
 
     def answered(self, claim: WriteLockClaim, answer: ClaimAnswer, *, was_lost: bool) -> None:
         """Check a node's answer. `was_lost`: its process knew of a refused renewal when it asked."""
-        self._look()
+        self._check_holders()
         hold, is_held = self._holds[claim.key], answer.status is ClaimStatus.HELD
         kind = "row locks" if claim.rows else "renewals" if claim.granted_at else "claims"
         self._simulation.count(f"{kind} {answer.status.name.lower()}")
@@ -232,7 +232,7 @@ class Holders:
         """Check an entry when the first host has applied it."""
         if payload[0] not in WRITES:
             return
-        self._look()
+        self._check_holders()
         for hold in self._open:
             if not 0 < hold.granted_at < index:
                 continue

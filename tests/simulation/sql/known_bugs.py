@@ -132,7 +132,7 @@ def _key_recorded_apart() -> list[Patch]:
 
 
 @mutation(
-    "key-not-looked-up", "a transaction with an idempotency key does not look whether it was used", workload="sql"
+    "key-not-looked-up", "a transaction with an idempotency key does not check whether it was used", workload="sql"
 )
 def _key_not_looked_up() -> list[Patch]:
     configure_django()

@@ -37,7 +37,7 @@ def _read_skips_rows() -> list[Patch]:
 # Keys in order
 
 
-@mutation("keys-not-certified", "drawn keys are accepted whatever the table has got since", workload="sql")
+@mutation("keys-not-certified", "allocated keys are accepted whatever the table has got since", workload="sql")
 def _keys_not_certified() -> list[Patch]:
     configure_django()
     from raftlog.backends.sqlite3.apply import entry
@@ -49,9 +49,9 @@ def _keys_not_certified() -> list[Patch]:
 def _sequence_counts_down() -> list[Patch]:
     def allocate(self: Any, allocation: Any) -> Any:
         keys = original(self, allocation)
-        return keys._replace(first=10_000 * keys.term - next(drawn.setdefault(self, itertools.count())))
+        return keys._replace(first=10_000 * keys.term - next(allocated.setdefault(self, itertools.count())))
 
-    drawn: dict[Any, Any] = {}
+    allocated: dict[Any, Any] = {}
     original = Sequences._allocate
     # Certification would otherwise refuse many of them, which another check reports first.
     return [(Sequences, "_allocate", allocate), *_keys_not_certified()]

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 CHECK_ALL: Final = 0.04  # the share of checks that compare whole databases, and not only raftlog's sums
 
 
-class ImpatientStateMachine(DatabaseStateMachine):
+class FailFastStateMachine(DatabaseStateMachine):
     """Never waits for its database. A simulated database is always available, so an error is a bug."""
 
     def _wait_for_database(self, error: DjangoDatabaseError, what: str, delay: float) -> None:
@@ -41,7 +41,7 @@ class SqlMachine:
         self._workload = workload
         self._host = host
         self._rng = rng
-        self._inner: ImpatientStateMachine | None = None  # None while the node is down
+        self._inner: FailFastStateMachine | None = None  # None while the node is down
         self._applied_batches = 0
 
     @property
@@ -56,7 +56,7 @@ class SqlMachine:
         return self._host.write_lock.when_free(action)
 
     def start(self) -> None:
-        self._inner = ImpatientStateMachine(self._host.alias, Runner(commands.REGISTRY))
+        self._inner = FailFastStateMachine(self._host.alias, Runner(commands.REGISTRY))
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         assert self._inner is not None
@@ -139,6 +139,6 @@ def difference(one: dict[str, Any], other: dict[str, Any]) -> str:
     return "; ".join(found[:3])
 
 
-def in_words(outcome: Outcome) -> str:
+def describe_outcome(outcome: Outcome) -> str:
     status = ("applied", "failed", "refused", "not proposed", "unknown")[outcome.status]
     return f"{status} at {outcome.index}, {msgspec.msgpack.decode(outcome.result)}"

@@ -97,10 +97,10 @@ class NodeConnection:
 
         self._submit(_Call(send, self._node.local_now() + timeout, done, partial(done, 0, "the node is down")))
 
-    def allocate_keys(self, draw: KeyRequest, timeout: float) -> AllocatedKeys | None:
-        self._client.drawing()
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
+        self._client.allocating()
         keys: AllocatedKeys | None = self._ask(
-            lambda state, *rest: state.allocate_keys(draw, *rest), timeout, waits=True
+            lambda state, *rest: state.allocate_keys(key_request, *rest), timeout, waits=True
         )
         return keys
 

@@ -30,7 +30,7 @@ from tests.simulation.sql.attempt import Attempt, Call, Ending
 from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.host import declare, forget
 from tests.simulation.sql.key_order import KeyOrder
-from tests.simulation.sql.machine import ImpatientStateMachine, contents, difference, executor, in_words, rows_of
+from tests.simulation.sql.machine import FailFastStateMachine, contents, describe_outcome, difference, executor, rows_of
 from tests.simulation.sql.program import INSERT_KEY
 from tests.simulation.sql.write_lock import HostWriteLock
 
@@ -52,14 +52,14 @@ def _apply_one_by_one(workload: SqlWorkload, log: list[Entry], end: dict[str, An
     write_locks[ALIAS] = HostWriteLock(workload.simulation.after)
     declare(ALIAS, ":memory:")
     try:
-        machine = ImpatientStateMachine(ALIAS, Runner(commands.REGISTRY))
+        machine = FailFastStateMachine(ALIAS, Runner(commands.REGISTRY))
         commands.database.execute = executor(ALIAS)
         for entry in log:
             batch = EntryBatch(entry.index, [Run(1, entry.term, entry.log_time)], [entry.payload])
             for outcome in machine.apply(batch):
                 if outcome != workload.outcomes[entry.index]:
-                    text = f"entry {entry.index} alone: {in_words(outcome)}; in the cluster: "
-                    text += in_words(workload.outcomes[entry.index])
+                    text = f"entry {entry.index} alone: {describe_outcome(outcome)}; in the cluster: "
+                    text += describe_outcome(workload.outcomes[entry.index])
                     raise Violation("apply results are those of a serial run", text)
         workload.compare(log[-1].index, "contents", "a serial run", contents(connections[ALIAS].connection))
     finally:
@@ -85,12 +85,12 @@ class _Check:
 
     def run(self, end: dict[str, Any]) -> None:
         for attempt in self.based_on.get(0, ()):
-            self.look_back(attempt)
+            self.check_one_state(attempt)
         for entry in self.log:
             if entry.payload[0] in CLIENT_KINDS and entry.payload[0] != OPEN_SESSION:
                 self.take(entry, self.workload.outcomes[entry.index])
             for attempt in self.based_on.get(entry.index, ()):
-                self.look_back(attempt)
+                self.check_one_state(attempt)
             for call, attempt in self.workload.queries_behind.get(entry.index, ()):
                 self.check_fresh(entry.index, call, attempt)
         for attempt in self.workload.attempts:
@@ -134,13 +134,13 @@ class _Check:
 
     def check_refusal(self, index: int, apply_result: ApplyResult, attempt: Attempt) -> None:
         """5. A transaction is refused only if an entry that it could not know of had an effect."""
-        base = min(attempt.base, attempt.drew_at)
+        base = min(attempt.base, attempt.allocated_at)
         if base >= 0 and not any(base < other < index for other in self.effective):
             got = f"{apply_result.kind.name} ({apply_result.reason})"
             text = f"entry {index} got {got}, and none came between:\n{attempt.text()}"
             raise Violation("refused for a reason", text)
 
-    def look_back(self, attempt: Attempt) -> None:
+    def check_one_state(self, attempt: Attempt) -> None:
         """4. Each transaction saw one state. This check undoes its changes."""
         if attempt.ending is Ending.ROLLED_BACK:
             return

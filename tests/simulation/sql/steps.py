@@ -183,7 +183,7 @@ def delete_items(t: Program) -> None:
 
 
 def create_ticket(t: Program) -> None:
-    """The ORM takes the fast path, draws the key from the leader, or leaves it to SQLite."""
+    """The ORM takes the fast path, has the leader allocate the key, or leaves it to SQLite."""
     t.create_ticket()
 
 

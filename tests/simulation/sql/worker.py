@@ -14,7 +14,7 @@ here = threading.local()
 
 
 class Died(BaseException):
-    """The process of this thread is no more. Nothing catches it."""
+    """The process of this thread has ended. Nothing catches it."""
 
 
 class Worker:

@@ -43,7 +43,7 @@ from tests.simulation.sql.client import SqlClient
 from tests.simulation.sql.holders import Holders
 from tests.simulation.sql.host import Host
 from tests.simulation.sql.keys import allocate_keys
-from tests.simulation.sql.machine import SqlMachine, difference, in_words
+from tests.simulation.sql.machine import SqlMachine, describe_outcome, difference
 from tests.simulation.sql.process import in_virtual_time
 from tests.simulation.sql.serial import check_serial
 from tests.simulation.sql.write_lock import Watchdog
@@ -159,7 +159,7 @@ class SqlWorkload:
                     self.holders.entry_applied(index, payload)
                 known = self.outcomes[index]
                 if known != outcome or outcome.key != payload[KEY]:
-                    text = f"entry {index}: {in_words(known)}; on another node: {in_words(outcome)}"
+                    text = f"entry {index}: {describe_outcome(known)}; on another node: {describe_outcome(outcome)}"
                     raise Violation("apply results agree", text)
                 if outcome.status == APPLIED and payload[0] != OPEN_SESSION:
                     self._newest_change = max(self._newest_change, index)

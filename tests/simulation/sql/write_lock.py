@@ -12,7 +12,7 @@ from raftlog.backends.sqlite3.locks import hold_limit
 from raftlog.utils import clock
 from tests.simulation.sql.process import current
 
-WATCHED_EVERY: Final = 0.25  # seconds; the real watchdog looks more often, which would use up a run's events
+WATCHED_EVERY: Final = 0.25  # seconds; the real watchdog checks more often, which would use up a run's events
 
 
 class HostWriteLock:
@@ -114,9 +114,9 @@ class Watchdog:
     def watch(self, claim: Claim, limit: float, on_expired: Callable[[], float | None]) -> None:
         process, times_released = current(), claim.times_released
 
-        def look() -> None:
+        def check() -> None:
             if claim.times_released == times_released and (delay := on_expired()) is not None:
-                looks_again = WATCHED_EVERY if delay == hold_limit.REPEAT_INTERVAL else delay
-                process.simulation.after(looks_again, partial(process.call, look))
+                next_check = WATCHED_EVERY if delay == hold_limit.REPEAT_INTERVAL else delay
+                process.simulation.after(next_check, partial(process.call, check))
 
-        process.simulation.after(limit, partial(process.call, look))
+        process.simulation.after(limit, partial(process.call, check))
