@@ -49,7 +49,7 @@ class Prober(threading.Thread):
         try:
             self._client.propose([self._next_payload()], TIMEOUT, answers.put)
         except RaftlogError:
-            return False  # nothing was sent; the next turn tries again
+            return False  # nothing was sent; the next iteration retries
         return answers.get()[0].status == APPLIED
 
     def first_begun_after(self, moment: float) -> float:

@@ -79,21 +79,21 @@ def one_try(proposer: Proposer, directory: Path, cpu: Callable[[], float]) -> It
     """The work of threads of this process, beside the floor. `cpu` gives seconds that all processes have used."""
     one = run_blocking([one_by_one(proposer, VALUE_BYTES)], SECONDS)
     yield "latency", floor_seconds(directory), sorted(one.latencies)[len(one.latencies) // 10]
-    thousand_turns = 1000 * turn_seconds()
+    thousand_iterations = 1000 * iteration_seconds()
     before = cpu()
     many = run_blocking([one_by_one(proposer, VALUE_BYTES) for _ in range(16)], SECONDS)
     between = cpu()
     stream = run_pipelined(proposer, SECONDS, VALUE_BYTES)
     after = cpu()
-    yield "clients", thousand_turns, (between - before) / many.count
-    yield "pipelined", thousand_turns, (after - between) / stream.count
+    yield "clients", thousand_iterations, (between - before) / many.count
+    yield "pipelined", thousand_iterations, (after - between) / stream.count
 
 
 def floor_seconds(directory: Path) -> float:
     return consumer_round_trip(SECONDS / 4) + sync_of_a_small_append(directory, SECONDS / 4)
 
 
-def turn_seconds() -> float:
+def iteration_seconds() -> float:
     """CPU time of one iteration of a loop while a second core is busy, as it is during the measured load.
 
     Two virtual cores may share a physical one. The loop alone would then sometimes run twice as fast as any load can.

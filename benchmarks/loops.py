@@ -44,11 +44,11 @@ def pipelined(target: Target, seconds: float) -> Measured:
 
 def _blocking(target: Target, clients: int, seconds: float, name: str) -> Callable[[], Measured]:
     def writer(number: int) -> Callable[[], int]:
-        put, turns = target.connect(), itertools.count()
+        put, counter = target.connect(), itertools.count()
 
         def write() -> int:
-            turn = next(turns)  # each value is new, because some systems skip a write that changes nothing
-            put(f"{name}-{number}-{turn % KEYS}", (b"%08d" % turn).ljust(VALUE_BYTES, b"x"))
+            count = next(counter)  # each value is new, because some systems skip a write that changes nothing
+            put(f"{name}-{number}-{count % KEYS}", (b"%08d" % count).ljust(VALUE_BYTES, b"x"))
             return 1
 
         return write

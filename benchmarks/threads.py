@@ -35,7 +35,7 @@ class Used:
 
 
 def parse(schedstat: str, status: str) -> Used:
-    """Of one thread's two files. Raises KeyError, ValueError: they are no such files."""
+    """Of one thread's two files. Raises KeyError, ValueError: the files have another format."""
     cpu, waited, _ = (int(field) for field in schedstat.split())
     fields = dict(line.split(":", 1) for line in status.splitlines() if ":" in line)
     return Used(

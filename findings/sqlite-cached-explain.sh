@@ -2,7 +2,7 @@
 # SQLite 3.40.1: an EXPLAIN from the driver's statement cache describes a schema that another connection has since changed.
 #
 # It still lacks the new trigger after a SELECT has made the connection reload the schema. The same text with one more
-# space is prepared anew, and has it. Python's sqlite3 module meets it too. SQLite 3.55.0 notices the change.
+# space is prepared again, and has it. Python's sqlite3 module meets it too. SQLite 3.55.0 notices the change.
 #
 # Seen: "3.40.1 before False, cached False, with a space True" and "3.55.0 before False, cached True, with a space True"
 # (apsw 3.40.1.0 and 3.55.0.0, Python 3.11).

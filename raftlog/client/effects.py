@@ -56,7 +56,7 @@ class Effects:
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
         self.has_conflicted = False
-        # On SQLite, the model instances that got an automatic key (new_instances.py).
+        # On SQLite, the model instances that got an auto-increment key (new_instances.py).
         self.inserted: list[Any] = []
         self.saved = {} if saved is None else saved  # shared by all attempts
         # Whether a stored file may have been deleted or overwritten. This does not prevent a retry after a conflict.

@@ -11,7 +11,7 @@ from typing import Any
 
 
 def forget_keys(instances: Sequence[Any]) -> None:
-    """Clear the instances' automatic keys, and their references to each other, which save() fills in again."""
+    """Clear the instances' auto-increment keys, and their references to each other, which save() fills in again."""
     inserted = set(map(id, instances))
     for instance in instances:
         for field in instance._meta.concrete_fields:

@@ -34,7 +34,7 @@ class OneNode:
         self.proposed: list[bytes] = []
         self.write_locks: list[tuple[bytes, bool]] = []
         self.released: list[bytes] = []
-        self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was drawn
+        self._sequences: dict[tuple[str, int], int] = {}  # (table, epoch) -> the last key that was allocated
         self._allocating = threading.Lock()
         # Faults. Each takes the payloads of one proposal and says whether it strikes.
         self.unavailable = False
@@ -99,10 +99,10 @@ class OneNode:
             self.write_locks.append((claim.key, claim.is_schema_lock))
         return ClaimAnswer(ClaimStatus.HELD, 1, is_fresh=True)
 
-    def allocate_keys(self, draw, timeout):
+    def allocate_keys(self, key_request, timeout):
         with self._allocating:
-            first = max(draw.counter, self._sequences.get((draw.table, draw.epoch), 0)) + 1
-            self._sequences[draw.table, draw.epoch] = first + draw.count - 1
+            first = max(key_request.counter, self._sequences.get((key_request.table, key_request.epoch), 0)) + 1
+            self._sequences[key_request.table, key_request.epoch] = first + key_request.count - 1
         return AllocatedKeys(first, 1)
 
     def release_write_lock(self, key):

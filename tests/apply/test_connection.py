@@ -59,11 +59,11 @@ def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_command_alone(is_c
         with connection.cursor() as cursor, suppress(*[NotReplicable] * is_caught):
             cursor.execute(TRIGGER)
         Item.objects.create(id=ctx.index, name="between")
-        return ["went on"]
+        return ["continued"]
 
     with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
         other.execute("CREATE VIRTUAL TABLE search USING fts5(words)")
-        assert between_two_items(makes_trigger)[:2] == (["went on"] if is_caught else REFUSED)
+        assert between_two_items(makes_trigger)[:2] == (["continued"] if is_caught else REFUSED)
         assert names(other) == (["before", "between", "after"] if is_caught else ["before", "after"])
         assert other.execute("SELECT name FROM sqlite_master WHERE name = 'fills'").fetchall() == []
 

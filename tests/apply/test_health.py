@@ -16,25 +16,25 @@ def machine(replicated_sqlite):
         yield made
 
 
-def fail_a_look(machine):
+def fail_a_check(machine):
     with patch.object(machine, "_open", side_effect=OperationalError("gone")):
         machine.notice_other_writers()
     assert (machine.healthy, machine.last_error) == (False, "OperationalError: gone")
 
 
-def test_a_good_look_for_other_writers_clears_the_error_of_failed_ones(machine):
-    fail_a_look(machine)
-    fail_a_look(machine)
+def test_a_successful_check_for_other_writers_clears_the_error_of_failed_ones(machine):
+    fail_a_check(machine)
+    fail_a_check(machine)
     machine.notice_other_writers()
     assert (machine.healthy, machine.last_error) == (True, "")
 
 
-def test_a_good_look_clears_no_other_error(machine):
-    fail_a_look(machine)
+def test_a_successful_check_clears_no_other_error(machine):
+    fail_a_check(machine)
     machine._unhealthy("entry 7")
     machine.notice_other_writers()
     assert machine.last_error == "entry 7"
-    fail_a_look(machine)
+    fail_a_check(machine)
     machine.notice_other_writers()
     assert not machine.healthy
 

@@ -215,7 +215,7 @@ def test_arguments_that_this_nodes_code_does_not_take_stop_apply(sqlite):
     stopped_at(new_machine("default", commands=known), log.payloads, "does not take the arguments")
 
 
-def test_an_argument_added_with_a_default_is_no_trouble(sqlite):
+def test_an_argument_added_with_a_default_is_compatible(sqlite):
     known = Registry()
     known.add(Command(lambda ctx, *, name, stock, colour="red": colour, name="warehouse.add_item"))
     log = opened()

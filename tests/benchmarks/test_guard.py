@@ -8,7 +8,7 @@ import pytest
 from rich.console import Console
 
 from benchmarks import guard
-from benchmarks.guard import RATIOS, RECORDED, collapsed, show, turn_seconds
+from benchmarks.guard import RATIOS, RECORDED, collapsed, iteration_seconds, show
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.ports import APPLIED, Outcome
 
@@ -63,7 +63,7 @@ def test_every_try_is_shown():
 
 
 def test_an_iteration_of_the_loop_takes_time():
-    assert 0 < turn_seconds() < 1e-3
+    assert 0 < iteration_seconds() < 1e-3
 
 
 class Node:

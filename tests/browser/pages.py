@@ -19,7 +19,7 @@ from django.contrib.auth.models import Permission, User
 User.objects.create_superuser("admin", "admin@example.com", "admin")
 viewer = User.objects.create_user("viewer", password="viewer", is_staff=True)
 viewer.user_permissions.add(Permission.objects.get(codename="view_cluster"))
-User.objects.create_user("stranger", password="stranger", is_staff=True)
+User.objects.create_user("unprivileged", password="unprivileged", is_staff=True)
 """
 
 

@@ -191,10 +191,10 @@ def test_staff_without_the_permission_see_and_cannot_act(browser, all_up):
     )
     assert answer.status == 403
     assert tab.open("log").status == 403
-    stranger = open_tab(browser, all_up.followers[0], "stranger")
-    assert stranger.open("cluster").status == 403
+    unprivileged = open_tab(browser, all_up.followers[0], "unprivileged")
+    assert unprivileged.open("cluster").status == 403
     tab.page.context.close()
-    stranger.page.context.close()
+    unprivileged.page.context.close()
 
 
 def test_only_a_user_who_may_see_the_cluster_opens_the_live_socket_and_only_from_the_own_site(browser, all_up):
@@ -212,7 +212,7 @@ def test_only_a_user_who_may_see_the_cluster_opens_the_live_socket_and_only_from
     try_to_connect("viewer", node.http_address)
     for user, origin in (
         ("", node.http_address),  # no session
-        ("stranger", node.http_address),  # no permission
+        ("unprivileged", node.http_address),  # no permission
         ("viewer", "http://elsewhere.example"),  # a page of another site, in the browser of somebody with permission
     ):
         with pytest.raises(InvalidStatus, match="403"):
@@ -263,8 +263,8 @@ def test_under_gunicorn_the_charts_fill_and_the_pages_follow_the_cluster(browser
         context.clear_cookies()
         tab.wait_for_text(".rl-live.rl-off", "log in again")
         all_up.wait_for_leader(timeout=60)
-        stranger = Tab(context.new_page(), gunicorn, "stranger")
-        assert stranger.page.goto(f"{gunicorn}/admin/raftlog/cluster/?since=0").status == 403
+        unprivileged = Tab(context.new_page(), gunicorn, "unprivileged")
+        assert unprivileged.page.goto(f"{gunicorn}/admin/raftlog/cluster/?since=0").status == 403
 
 
 def test_without_javascript_the_pages_show_the_state(browser, all_up):

@@ -177,8 +177,8 @@ def test_the_page_contradicts_no_node_for_longer_than_a_second(room, demo):
     """While a leader is killed. The second is longer by what this machine takes to ask the nodes and the page."""
     [old] = room.lanes("leader")
     room.page.click(f"[aria-label='Kill {old}']")
-    since, longest, slowest, looks = {}, 0.0, 0.0, 0
-    while looks < 40 or room.lanes("leader") in ([], [old]):
+    since, longest, slowest, samples = {}, 0.0, 0.0, 0
+    while samples < 40 or room.lanes("leader") in ([], [old]):
         began = clock.monotonic()
         said = {node_id: status for node_id in room.nodes() if (status := demo.status(node_id)) is not None}
         shown = room.shown()
@@ -192,7 +192,7 @@ def test_the_page_contradicts_no_node_for_longer_than_a_second(room, demo):
             else:
                 since.pop(node_id, None)
         slowest = max(slowest, now - began)
-        looks += 1
+        samples += 1
     assert longest < 1 + 2 * slowest, slowest
     assert old not in said
 

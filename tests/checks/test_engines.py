@@ -124,26 +124,26 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     database = make_database()
     alias = database.connection.alias
 
-    def look():
+    def run_checks():
         with override_settings(RAFTLOG={"DATABASE": alias}):
             return checks.check_schema(None, databases=[alias])
 
-    assert look() == []
+    assert run_checks() == []
     raw = database.local_transaction
     with raw.internal():
         raw.cursor.execute("CREATE TRIGGER audit AFTER INSERT ON plain BEGIN SELECT 1; END")
         raw.cursor.execute("CREATE VIRTUAL TABLE words USING fts5(body)")
-        assert look() == []
+        assert run_checks() == []
         raw.cursor.execute("CREATE TRIGGER now AFTER INSERT ON pair BEGIN INSERT INTO words VALUES (random()); END")
-    [message] = look()
+    [message] = run_checks()
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
         raw.cursor.execute("DROP TRIGGER now")
     monkeypatch.setattr(sqlite_checks, "cannot_replay_virtual", lambda: "needs Python 3.12")
-    [message] = look()
+    [message] = run_checks()
     assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
     monkeypatch.setattr(sqlite_checks, "can_switch_triggers_off", lambda: False)
-    assert "trigger audit" in look()[1].msg
+    assert "trigger audit" in run_checks()[1].msg
     assert checks.check_schema(None, databases=None) == []
 
 

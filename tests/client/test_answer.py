@@ -7,8 +7,8 @@ import pytest
 from raftlog.client.answer import PendingAnswer
 
 
-@pytest.mark.parametrize("turns", range(4))
-def test_a_task_that_is_cancelled_as_its_answer_arrives_is_cancelled(turns):
+@pytest.mark.parametrize("iterations", range(4))
+def test_a_task_that_is_cancelled_as_its_answer_arrives_is_cancelled(iterations):
     """In Python 3.11, asyncio.wait_for() discards a cancellation if what it awaits has just finished."""
 
     async def main():
@@ -21,7 +21,7 @@ def test_a_task_that_is_cancelled_as_its_answer_arrives_is_cancelled(turns):
         task = asyncio.create_task(wait())
         await asyncio.sleep(0.01)
         answer.set("result")
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -177,7 +177,7 @@ def test_a_commit_that_the_node_refuses_raises_an_error_with_the_reason(node):
 
 
 def test_an_insert_that_gets_no_keys_was_not_proposed(node):
-    node.allocate_keys = lambda draw, timeout: None
+    node.allocate_keys = lambda key_request, timeout: None
     with pytest.raises(TransactionNotProposed, match="keys for good: no leader"), Effects(), transaction.atomic():
         Good.objects.create(name="ale")
     assert not Good.objects.exists()

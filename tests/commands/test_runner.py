@@ -36,7 +36,7 @@ def add_and_meet(ctx, *, sql: str, swallows: bool) -> str:
     except DjangoDatabaseError:
         if not swallows:
             raise
-    return "went on"
+    return "continued"
 
 
 ADD, MEET = Command(add, name="add"), Command(add_and_meet, name="meet")

@@ -92,7 +92,7 @@ def test_a_step_runs_once_for_each_key_and_again_after_a_failure(lock_node, tmp_
     assert sorted(Done.objects.values_list("key", flat=True)) == ["v1", "v2"]
 
 
-@pytest.mark.parametrize("then", ["true", "exit"], ids=["it goes on until SIGKILL", "it ends at once"])
+@pytest.mark.parametrize("then", ["true", "exit"], ids=["it runs until SIGKILL", "it ends at once"])
 def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path, then):
     log = tmp_path / "log"
     script = f"trap 'echo term >> {log}; {then}' TERM; echo started >> {log}; while true; do sleep 0.05; done"
@@ -174,7 +174,7 @@ def test_raft_locks_lists_locks_and_releases_them(lock_node, monkeypatch):
     api.release(held)
 
 
-def test_release_spares_a_holder_that_came_while_the_question_was_open(lock_node, monkeypatch):
+def test_release_exempts_a_holder_that_came_while_the_question_was_open(lock_node, monkeypatch):
     held = [api.take(attempt.Wanted("nightly"))]
 
     def answer_late(prompt):

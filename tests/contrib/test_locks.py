@@ -135,14 +135,14 @@ def test_a_waiter_that_notices_its_lock_late_renews_it_first():
 def test_a_waiter_proposes_nothing_while_it_waits(lock_node, monkeypatch):
     for name in ("QUEUE_TTL", "FRONT_QUEUE_TTL"):  # no renewal falls due, however slow this machine is
         monkeypatch.setattr(attempt, name, 600.0)
-    looks, look = [], attempt.Attempt.note_claims
-    monkeypatch.setattr(attempt.Attempt, "note_claims", lambda self, claims: looks.append(look(self, claims)))
+    notes, note_claims = [], attempt.Attempt.note_claims
+    monkeypatch.setattr(attempt.Attempt, "note_claims", lambda self, claims: notes.append(note_claims(self, claims)))
     first = Contender(ttl=600).enters()
     second = Contender()
     wait_until(lambda: waiting())
     before = len(lock_node.proposed)
-    looks.clear()
-    wait_until(lambda: len(looks) >= 10)
+    notes.clear()
+    wait_until(lambda: len(notes) >= 10)
     assert len(lock_node.proposed) == before  # it looks at the rows only
     first.leaves()
     second.enters().leaves()

@@ -48,7 +48,7 @@ def test_numbers_begin_at_1_and_each_name_has_its_own(database):
     assert (sequences.last_number("invoice"), sequences.last_number("order"), sequences.last_number("x")) == (3, 1, 0)
 
 
-def test_a_rolled_back_number_is_drawn_again(database):
+def test_a_rolled_back_number_is_allocated_again(database):
     assert allocate() == 1
     with pytest.raises(ZeroDivisionError), transaction.atomic():  # noqa: PT012 (one block is what is tested)
         assert sequences.next_number("invoice") == 2
@@ -68,7 +68,7 @@ def test_a_number_outside_a_transaction_is_refused(database):
     assert sequences.last_number("invoice") == 0
 
 
-def test_a_command_draws_by_its_context(database, monkeypatch):
+def test_a_command_allocates_by_its_context(database, monkeypatch):
     ctx = CommandContext(index=7, log_time=START)
     assert [sequences.allocate(ctx, "invoice"), sequences.allocate(ctx, "invoice")] == [1, 2]
     assert sequences.allocate(ctx, "invoice", restart="month") == 1
@@ -88,7 +88,7 @@ def test_a_sequence_starts_over_with_its_period(database):
     assert sequences.last_number("invoice", restart="year", at=new) == 1
 
 
-def test_fields_draw_when_a_row_is_saved_for_the_first_time(database):
+def test_fields_allocate_when_a_row_is_saved_for_the_first_time(database):
     with transaction.atomic():
         first = Invoice.objects.create(issued=NEW_YEAR[0])
         second, third = Invoice.objects.bulk_create([Invoice(issued=NEW_YEAR[0]), Invoice(issued=NEW_YEAR[1])])
@@ -107,7 +107,7 @@ def test_fields_draw_when_a_row_is_saved_for_the_first_time(database):
 
 
 @pytest.mark.parametrize("around", [nullcontext, transaction.atomic], ids=["transaction", "savepoint"])
-def test_a_field_draws_again_after_a_rollback(database, around):
+def test_a_field_allocates_again_after_a_rollback(database, around):
     invoice = Invoice(pk=100, issued=NEW_YEAR[0])
     with around():
         with transaction.atomic():
@@ -173,7 +173,7 @@ def test_reset_goes_forward_and_backward_only_where_that_is_said(database):
         (lambda: sequences.SequenceNumberField("x", restart="weekly"), "restart is 'weekly'"),
     ],
 )
-def test_errors_name_the_wrong_value_and_no_number_is_drawn(inline, call, message):  # noqa: F811
+def test_errors_name_the_wrong_value_and_no_number_is_allocated(inline, call, message):  # noqa: F811
     make_tables(Sequence)
     with pytest.raises(ValueError, match=message):
         call()
@@ -187,9 +187,9 @@ def test_a_sequence_ends_where_64_bits_do(database):
         allocate()
 
 
-def test_threads_draw_every_number_exactly_once(inline):  # noqa: F811
+def test_threads_allocate_every_number_exactly_once(inline):  # noqa: F811
     make_tables(Sequence)
-    drawn: list[int] = []
+    allocated: list[int] = []
 
     @retry_on_conflict
     def one() -> int:
@@ -199,7 +199,7 @@ def test_threads_draw_every_number_exactly_once(inline):  # noqa: F811
     def work():
         try:
             for _ in range(20):
-                drawn.append(one())
+                allocated.append(one())
         finally:
             connections.close_all()
 
@@ -208,19 +208,19 @@ def test_threads_draw_every_number_exactly_once(inline):  # noqa: F811
         thread.start()
     for thread in threads:
         thread.join()
-    assert sorted(drawn) == list(range(1, 81))
+    assert sorted(allocated) == list(range(1, 81))
 
 
-def test_commands_draw_through_the_log(node):  # noqa: F811
+def test_commands_allocate_through_the_log(node):  # noqa: F811
     make_tables(Sequence)
     from raftlog.commands.decorator import Command
     from raftlog.commands.registry import registry
 
     def number(ctx, *, fail: bool = False) -> int:
-        drawn = sequences.allocate(ctx, "invoice")
+        allocated = sequences.allocate(ctx, "invoice")
         if fail:
             raise IntegrityError("no")
-        return drawn
+        return allocated
 
     command = Command(number, name="tests_contrib.number")
     registry.add(command)

@@ -151,13 +151,13 @@ class Host(Machine):
         self.systemctl("start", *units)
         self.start_nginx()
 
-    def systemctl(self, verb: str, *units: str) -> None:
+    def systemctl(self, subcommand: str, *units: str) -> None:
         """Start, stop or restart, in the order that After= gives."""
         ordered = sorted(units, key=lambda unit: any(other in self._unit(unit)["Unit"]["After"] for other in units))
-        if verb in ("stop", "restart"):
+        if subcommand in ("stop", "restart"):
             for unit in reversed(ordered):
                 self.stop(unit)
-        if verb in ("start", "restart"):
+        if subcommand in ("start", "restart"):
             for unit in ordered:
                 self._start(unit)
 

@@ -43,7 +43,7 @@ def create(writer: Writer, model: type[models.Model]) -> str:
 
 def create_together(writer: Writer, made: list[type[models.Model]]) -> str:
     """Several new rows in one transaction, which on SQLite wait for its end, or for another statement."""
-    writes = [writer.pick((create, create, create, bulk_create, look, update, delete)) for _ in range(5)]
+    writes = [writer.pick((create, create, create, bulk_create, read_rows, update, delete)) for _ in range(5)]
     calls = "\n".join(write(writer, writer.pick(made)) for write in (create, *writes))
     return f"with transaction.atomic(db):\n    {calls.replace(chr(10), chr(10) + '    ')}"
 
@@ -86,7 +86,7 @@ def delete(writer: Writer, model: type[models.Model]) -> str:
     return f"note({some(writer, model)}.filter(mark__gt={writer.rng.randrange(1, 1500)}).delete())"
 
 
-def look(writer: Writer, model: type[models.Model]) -> str:
+def read_rows(writer: Writer, model: type[models.Model]) -> str:
     query = some(writer, model) + writer.pick(("", ".exclude(mark=3)", ".select_related()", ".distinct()"))
     return f"note([row(one) for one in {query}.{in_order(model)}])"
 
@@ -140,7 +140,7 @@ CALLS: Final = {
     save: 4,
     get_or_create: 3,
     delete: 2,
-    look: 2,
+    read_rows: 2,
     count: 1,
     bulk_update: 1,
     lock: 2,

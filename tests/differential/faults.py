@@ -56,8 +56,8 @@ def _settings_stay_behind() -> list[Patch]:
 
 
 # On SQLite the authorizer notices the write all the same.
-@fault("comment-hides-the-verb", "a statement that begins with a comment passes for a read", postgresql=0)
-def _comment_hides_the_verb() -> list[Patch]:
+@fault("comment-hides-the-keyword", "a statement that begins with a comment passes for a read", postgresql=0)
+def _comment_hides_the_keyword() -> list[Patch]:
     original = postgresql_control.describe
 
     def describe(sql: str) -> Any:

@@ -53,7 +53,7 @@ DIFFERS: dict[str, str] = {
             "backends.postgresql.tests.Tests.test_connect_custom_cursor_factory",
             "backends.postgresql.tests.Tests.test_connect_server_side_binding",
         ],
-        "it wants a certain class of cursors: here each statement passes by a cursor of raftlog's own",
+        "it requires a certain class of cursors: here each statement passes by a cursor of raftlog's own",
     ),
     "backends.base.test_creation.TestDbCreationTests.test_serialize_deprecation": "the warning names who has called "
     "create_test_db(): here this suite's wrapper around it",

@@ -165,7 +165,7 @@ def test_a_follower_sends_changes_reset_after_missed_changes(node, received):
     assert received == [("reset", node.machine.last_applied)]
 
 
-def test_a_reader_looks_less_often_while_nothing_changes(node, monkeypatch):
+def test_a_reader_polls_less_often_while_nothing_changes(node, monkeypatch):
     read, times = reading.read_feed, []
     monkeypatch.setattr(reading, "read_feed", lambda *arguments: times.append(1) or read(*arguments))
     assert list(raftlog.changes(timeout=1)) == []

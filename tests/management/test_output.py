@@ -29,7 +29,7 @@ def test_scripts_get_one_json_object():
     assert json.loads(stream.getvalue()) == {"x": 1}
 
 
-def test_long_lines_are_not_folded():
+def test_long_lines_are_not_wrapped():
     stream = io.StringIO()
     Output(stream).line("x" * 500)
     assert stream.getvalue() == "x" * 500 + "\n"

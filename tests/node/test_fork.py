@@ -122,9 +122,9 @@ if os.fork():
     os._exit(0)
 signal.alarm(40)
 time.sleep(0.5)  # the parent has ended: nobody but this process has the database open
-stranger = "import sqlite3, sys; print(sqlite3.connect(sys.argv[1]).execute('CREATE TABLE x%d (y)' % int(sys.argv[2])))"
+script = "import sqlite3, sys; print(sqlite3.connect(sys.argv[1]).execute('CREATE TABLE x%d (y)' % int(sys.argv[2])))"
 for number in range(5):
-    run = [sys.executable, "-c", stranger, os.environ["DATABASE"], str(number)]
+    run = [sys.executable, "-c", script, os.environ["DATABASE"], str(number)]
     subprocess.run(run, check=True, capture_output=True)
     assert views() == number + 1
     add.propose(count=1)

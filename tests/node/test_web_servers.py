@@ -65,15 +65,15 @@ print(*Group.objects.order_by("pk").values_list("name", flat=True), sep=", ")
 
 INTERRUPTED = """
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
-holder, impatient, following = (WriteLock(os.environ["DATABASE"], in_memory=False) for _ in range(3))
+holder, timed_out, following = (WriteLock(os.environ["DATABASE"], in_memory=False) for _ in range(3))
 open(os.environ["DATABASE"], "w").close()
 holder.take(ahead=True)
 with gevent.Timeout(0.01, False):
-    impatient.take()  # first in the queue when it gives up
+    timed_out.take()  # first in the queue when it gives up
 holder.release()
 with gevent.Timeout(20):
     following.take()
-print(impatient.held, following.held)
+print(timed_out.held, following.held)
 """
 
 SILENT_NODE = """

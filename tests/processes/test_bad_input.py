@@ -91,7 +91,7 @@ def test_random_bytes_on_the_port_are_refused_and_leave_nothing_behind(node):
     [
         ({"secret_keys": [b"another secret, of another cluster"]}, "secret"),
         ({"cluster": "elsewhere"}, "cluster"),
-        ({"node_id": "stranger"}, "stranger"),
+        ({"node_id": "nonmember"}, "nonmember"),
     ],
 )
 def test_a_peer_that_does_not_belong_is_refused_with_the_reason(node, changes, word):

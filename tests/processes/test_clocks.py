@@ -73,7 +73,7 @@ def test_a_leader_whose_clock_is_an_hour_ahead_hands_over_and_takes_nothing_alon
     successor = cluster.wait_for_leader(TIMEOUT, other_than=[leader])
     took = clock.monotonic() - began
     print(f"{leader} led for {took:.3f} s more")
-    assert took < 5  # a heartbeat, a look, and a hand-over
+    assert took < 5  # a heartbeat, a check, and a hand-over
     assert "its own clock is 60 minutes ahead of the median" in cluster[leader].log_file.read_text()
     for node in cluster:
         assert abs(clocks.log_time_error(node.node_id)) < 1

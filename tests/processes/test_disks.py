@@ -129,7 +129,7 @@ def fill_the_disk(cluster, tmpfs, load):
     assert may_lead == {"a": "no", "b": "yes", "c": "yes"}, members
     writer = load.writers["c"]
     seen = len(writer.acknowledged)
-    cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes go on")
+    cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes continue")
     load.now_comes("room again")
     (tmpfs / "filler").unlink()
     wait_until_healthy(cluster, "a")

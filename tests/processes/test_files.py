@@ -17,7 +17,7 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.processes
 
 SETTINGS = "tests.processes.files_settings"
-PATIENT = {"PROPOSAL_TIMEOUT": 60}
+LONG_TIMEOUT = {"PROPOSAL_TIMEOUT": 60}
 SHORT_LOG = {"SEGMENT_BYTES": 1 << 20, "COMPACT_LOG_BYTES": 8 << 20, "KEEP_LOG_BYTES": 7 << 20, "KEEP_LOG_ENTRIES": 1}
 # Runs each line of its input, and answers with the value of `result`.
 SHELL = """
@@ -86,7 +86,7 @@ def running(cluster):
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("files")
-    with running(HostCluster(3, directory, settings_module=SETTINGS, options=PATIENT | SHORT_LOG)) as made:
+    with running(HostCluster(3, directory, settings_module=SETTINGS, options=LONG_TIMEOUT | SHORT_LOG)) as made:
         yield made
 
 
@@ -127,7 +127,7 @@ def test_files_are_saved_inside_transactions_and_migrations(cluster):
 
 
 def test_files_are_saved_inside_transactions_and_migrations_on_postgresql(tmp_path):
-    with node_databases() as server, running(cluster_of(server, tmp_path, SETTINGS, options=PATIENT)) as made:
+    with node_databases() as server, running(cluster_of(server, tmp_path, SETTINGS, options=LONG_TIMEOUT)) as made:
         check_transactions(made)
 
 
@@ -196,7 +196,7 @@ def test_a_member_that_gets_a_snapshot_loses_the_files_that_were_deleted_meanwhi
 
 
 def test_files_are_adopted_backed_up_and_restored_to_a_point_in_time(tmp_path):
-    options = PATIENT | {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 1}
+    options = LONG_TIMEOUT | {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 1}
     with (
         HostCluster(1, tmp_path, settings_module=SETTINGS, options=options) as made,
         contextlib.ExitStack() as stack,

@@ -52,7 +52,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three_under_load(tmp_pa
         writer.step = "the leader stops"
         seen = len(writer.acknowledged)
         assert cluster["d"].stop() == 0
-        cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes go on")
+        cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes continue")
         writer.stop()
         for node in removed:
             assert node.wait(TIMEOUT) == 3  # a removed node ends by itself

@@ -98,10 +98,10 @@ def test_the_dashboard_and_the_reference_name_what_there_is(cluster):
 def test_a_frame_that_is_refused_is_counted_by_its_reason(cluster):
     node = cluster["c"]
     assert value(scrape(node), "raftlog_refused_frames_total", reason="bad frame") == 0
-    with connect(node.address + PEER_PATH) as stranger:
-        stranger.send(b"?")
+    with connect(node.address + PEER_PATH) as unauthenticated:
+        unauthenticated.send(b"?")
         with pytest.raises(ConnectionClosed):
-            stranger.recv(10)
+            unauthenticated.recv(10)
     families = scrape(node)
     assert value(families, "raftlog_refused_frames_total", reason="bad frame") == 1
     assert value(families, "raftlog_refused_connections_total", reason="bad frame") == 1

@@ -83,7 +83,7 @@ def test_column_data_index_and_rename_while_writers_continue_and_a_node_is_down(
             up.manage("migrate", "shelf", name, timeout=120)
             print(f"{name}: {clock.monotonic() - began:.2f} s, {hits(up) - at} writes meanwhile")
             at = hits(up)
-            wait_until(lambda at=at: hits(up) > at, f"writers go on after {name}")
+            wait_until(lambda at=at: hits(up) > at, f"writers continue after {name}")
     assert all(report["errors"] == [] for report in reports)
     down.start()
     assert_identical(cluster)
@@ -151,9 +151,9 @@ def test_a_migration_that_is_killed_half_way_leaves_nothing_and_holds_nobody_up(
         assert exclusive_holder(cluster, cluster.wait_for_leader(timeout=60)) == "b"
         os.kill(migrating.pid, end)
         ended_at = clock.monotonic()
-        wait_until(lambda: hits(other) > at, "writers go on")
+        wait_until(lambda: hits(other) > at, "writers continue")
         waited = clock.monotonic() - ended_at
-        print(f"writers went on {waited:.2f} s after the migration's end")
+        print(f"writers continued {waited:.2f} s after the migration's end")
         assert waited < LEASE + 15  # at any load
     assert all(report["errors"] == [] for report in reports)
     assert_identical(cluster)

@@ -26,7 +26,7 @@ ACCOUNT = """
 from demo_site.bank.models import Account
 Account.objects.create(name="shared", balance=0, paid_in=0)
 """
-LOOK = """
+QUERY = """
 from django.contrib.auth.models import Group
 from demo_site.bank.models import Account
 print("found", Group.objects.count(), Account.objects.get(name="shared").balance)
@@ -59,19 +59,19 @@ def test_a_fresh_project_works_without_a_node_process_and_builds_a_deleted_datab
     node.environment["DJANGO_SUPERUSER_PASSWORD"] = "x"
     node.manage("createsuperuser", "--noinput", "--username", "root", "--email", "root@example.com")
     node.shell(ACCOUNT + WRITE.format(name="first", count=3))
-    assert "found 3 3" in node.shell(LOOK)
+    assert "found 3 3" in node.shell(QUERY)
     node.start()
     cluster.wait_for_leader(30)
     delete_database(node)
     # A process that connects meanwhile waits until the node has filled the database from its log.
-    assert "found 3 3" in node.shell(LOOK)
+    assert "found 3 3" in node.shell(QUERY)
     assert "bringing it up to date" in node.output()
     node.shell(WRITE.format(name="second", count=3))
     assert node.stop() == 0
     node.shell(WRITE.format(name="third", count=3))
     delete_database(node)
     # While no node runs, the first process that connects is the node, and fills the database.
-    assert "found 9 9" in node.shell(LOOK)
+    assert "found 9 9" in node.shell(QUERY)
 
 
 def test_several_processes_at_once_lose_and_double_nothing_and_raft_run_takes_over(cluster):
@@ -93,7 +93,7 @@ def test_several_processes_at_once_lose_and_double_nothing_and_raft_run_takes_ov
             process.communicate()
     assert [output.splitlines()[-1] for output in outputs] == ["wrote 59"] * 3
     cluster.wait_for_leader(30)
-    found = node.shell(LOOK).rsplit("found ", 1)[1]
+    found = node.shell(QUERY).rsplit("found ", 1)[1]
     groups, balance = map(int, found.split())
     whole = len([line for line in told if line.endswith("\n")])
     # The killed one was told of so many; one more may have been under way.

@@ -324,19 +324,19 @@ def test_no_value_of_a_sequence_is_repeated_after_a_failover(cluster, victim):
     """Neither value is in a row any more, so the new primary can know them only from the sequence's position."""
     primary, follower, other = roles(cluster)
     application, name = cluster.applications[follower], next(_names)
-    draw = "SELECT nextval(pg_get_serial_sequence('bank_account', 'id'))"
+    allocate = "SELECT nextval(pg_get_serial_sequence('bank_account', 'id'))"
     [[deleted]] = application.run(INSERT.format(name))
     application.run(f"DELETE FROM bank_account WHERE name = '{name}'")
-    [[drawn]] = application.run(draw)
+    [[allocated]] = application.run(allocate)
     (primary if victim == "node" else primary.server).kill()
     cluster.wait_for_primary(other_than=primary)
-    [[after]] = cluster.applications[other].run(draw)
-    assert deleted < drawn < after
+    [[after]] = cluster.applications[other].run(allocate)
+    assert deleted < allocated < after
     recover(cluster, other)
     [[highest]] = query(primary, "SELECT max(id) FROM bank_account")
     other.manage("raft", "transfer", primary.node_id)
     assert cluster.wait_for_primary() is primary
-    assert application.run(draw)[0][0] > highest > after
+    assert application.run(allocate)[0][0] > highest > after
 
 
 @LONG

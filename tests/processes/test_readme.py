@@ -122,9 +122,9 @@ def test_the_example_of_the_readme_works_on_three_hosts_with_either_setup(setup,
     assert called.stderr.endswith("ValueError: only 8 left\n"), called.stderr
     order = "from shop.models import Order\nprint('ordered', Order.objects.get().quantity)"
     assert "ordered 2" in b.manage("shell", "-c", order)
-    look = "from shop.models import Item\nprint('left', Item.objects.get(pk=3).stock)"
+    query = "from shop.models import Item\nprint('left', Item.objects.get(pk=3).stock)"
     for host in hosts.values():
-        wait_until(lambda host=host: "left 8" in host.manage("shell", "-c", look), "every host has applied it")
+        wait_until(lambda host=host: "left 8" in host.manage("shell", "-c", query), "every host has applied it")
 
 
 def test_the_subcommands_print_what_the_readme_shows(hosts, tmp_path):

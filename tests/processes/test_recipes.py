@@ -58,7 +58,7 @@ def test_members_addresses_priorities_restarts_and_secrets(cluster):
             cluster[node_id].start()
             cluster.wait_for(lambda found, node_id=node_id: found[node_id], TIMEOUT, f"{node_id} answers")
     seen = len(writer.acknowledged)
-    cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes go on")
+    cluster.wait_for(lambda found: len(writer.acknowledged) > seen + 20, TIMEOUT, "writes continue")
     writer.stop()
     client.close()
     cluster.wait_all_applied(TIMEOUT)

@@ -31,7 +31,7 @@ def flip_a_byte(node):
 
 def wait_for_writes(cluster, writer, count):
     seen = len(writer.acknowledged)
-    cluster.wait_for(lambda _: len(writer.acknowledged) >= seen + count, TIMEOUT, "writes go on")
+    cluster.wait_for(lambda _: len(writer.acknowledged) >= seen + count, TIMEOUT, "writes continue")
 
 
 def problems_of(status):
@@ -68,7 +68,7 @@ def assert_counts_only_when_repaired(cluster, damaged, other, writer):
         return status and status["leader_id"] and "repairing" not in problems_of(status)
 
     cluster.wait_for(is_repaired, TIMEOUT, "it votes again")
-    cluster.wait_for(lambda _: len(writer.acknowledged) > acknowledged, TIMEOUT, "writes go on")
+    cluster.wait_for(lambda _: len(writer.acknowledged) > acknowledged, TIMEOUT, "writes continue")
 
 
 def wait_until_it_has(cluster, node, index):

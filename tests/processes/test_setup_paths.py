@@ -136,7 +136,7 @@ def test_the_wrong_way_leads_to_three_hosts_that_have_every_row(hosts):
     assert "1 write in the log, after entry" in told[0]
     told += follow(hosts, told[0])
     assert_well(hosts, 800)
-    # The others had written a row that a does not have. raftlog names the row when it sets it aside, and keeps a file.
+    # The others had written a row that a does not have. raftlog names the row when it moves it aside, and keeps a file.
     assert "1 row that a lacks" in " ".join(told)
     (kept,) = [path for path in b.directory.glob("db.sqlite3.before-*") if not path.name.endswith(("-wal", "-shm"))]
     with closing(sqlite3.connect(kept)) as raw:

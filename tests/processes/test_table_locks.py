@@ -104,7 +104,7 @@ def writing(application, statement):
 
 def continues(answers):
     count = len(answers)
-    wait_until(lambda: len(answers) > count + 1, "the writer goes on")
+    wait_until(lambda: len(answers) > count + 1, "the writer continues")
 
 
 def test_only_writes_to_a_locked_table_wait_and_they_outlast_the_proposal_timeout(site):

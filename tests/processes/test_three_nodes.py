@@ -105,7 +105,7 @@ def test_a_leader_without_answers_steps_down_and_its_callers_get_one(cluster):
         30.0,
         later.extend,
     )
-    cluster.wait_for(lambda found: bool(later), 40, "writes go on")
+    cluster.wait_for(lambda found: bool(later), 40, "writes continue")
     assert later[0].status == APPLIED
     cluster.wait_all_applied(30)
 

@@ -346,11 +346,11 @@ def main(arguments: list[str] | None = None, out: TextIO = sys.stdout) -> int:
     if as_json:
         out.write(json.dumps(msgspec.to_builtins(result)) + "\n")
     else:
-        out.write(_in_words(result) + "\n")
+        out.write(_describe_result(result) + "\n")
     return 1 if result.violation else 0
 
 
-def _in_words(result: Result) -> str:
+def _describe_result(result: Result) -> str:
     extent = "all states within the bounds" if result.is_complete else "stopped at the number of states asked for"
     lines = [
         f"{result.states} distinct states ({extent}), {result.transitions} transitions, depth {result.depth}, "

@@ -149,7 +149,7 @@ def _snapshot_says_commit_index() -> list[Patch]:
     return [(Snapshots, "describe_index", lambda self: self.node.raft.commit_index)]
 
 
-@mutation("installed-before-log", "the database becomes the snapshot before the log that goes on after it is durable")
+@mutation("installed-before-log", "the database becomes the snapshot before the log that follows it is durable")
 def _installed_before_log() -> list[Patch]:
     original = Snapshots._restore_file
 
@@ -177,7 +177,7 @@ def _leads_without_database() -> list[Patch]:
 # Repair
 
 
-@mutation("repair-is-forgotten", "a node whose damaged log was cut goes on as if it had never had more")
+@mutation("repair-is-forgotten", "a node whose damaged log was cut continues as if it had never had more")
 def _repair_is_forgotten() -> list[Patch]:
     def load(self: DurableHardState) -> HardState:
         return msgspec.structs.replace(original(self), recovery_id=0)

@@ -68,8 +68,8 @@ def hand_over_cut_off(simulation: Simulation, rng: random.Random) -> str:
     return f"{leader.node_id} to {to}"
 
 
-@operation("followers-start-anew", 1, feature="leases")
-def followers_start_anew(simulation: Simulation, rng: random.Random) -> str:
+@operation("followers-restart", 1, feature="leases")
+def followers_restart(simulation: Simulation, rng: random.Random) -> str:
     """The leader is cut off, and all other nodes restart at the same time."""
     leader = simulation.leader()
     if leader is None:

@@ -26,19 +26,19 @@ Make = Callable[[Configuration], Configuration]
 
 
 class Operator:
-    """An operator who wants one change. After a refusal he tries again, a few times."""
+    """An operator who requests one change, and retries a few times after a refusal."""
 
     def __init__(self, simulation: Simulation, rng: random.Random, make: Make) -> None:
         self.simulation = simulation
         self.rng = rng
         self.make = make
         self.attempts_left = 6
-        self._later((0.02, 0.1, 0.5), self._look)
+        self._later((0.02, 0.1, 0.5), self._read_configuration)
 
     def _later(self, delays: tuple[float, ...], action: Callable[[], None]) -> None:
         self.simulation.after(self.rng.choice(delays) * self.rng.uniform(0.5, 1.5), action)
 
-    def _look(self) -> None:
+    def _read_configuration(self) -> None:
         """Read a node's configuration. A while later, ask the leader to change that."""
         simulation, rng = self.simulation, self.rng
         self.attempts_left -= 1
@@ -46,7 +46,7 @@ class Operator:
             return
         seen = rng.choice(simulation.nodes_in_order) if rng.random() < 0.2 else simulation.leader()
         if seen is None or not seen.is_up or not seen.raft.configuration_index:
-            self._later((0.1, 0.3), self._look)
+            self._later((0.1, 0.3), self._read_configuration)
             return
         based_on = seen.raft.configuration_index
         try:
@@ -60,7 +60,7 @@ class Operator:
         simulation, rng = self.simulation, self.rng
         node = rng.choice(simulation.nodes_in_order) if rng.random() < 0.1 else simulation.leader()
         if node is None or not node.is_up or simulation.is_ending:
-            self._later((0.1, 0.3), self._look)
+            self._later((0.1, 0.3), self._read_configuration)
             return
 
         def done(refusal: str) -> None:
@@ -68,7 +68,7 @@ class Operator:
             wanted = f"{','.join(target.voters)} + {','.join(target.learners)}"
             simulation.trace("change", node.node_id, wanted, refusal or "begun")
             if refusal:
-                self._later((0.05, 0.2, 0.5), self._look)
+                self._later((0.05, 0.2, 0.5), self._read_configuration)
 
         node.change_members(target, based_on, done)
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-Patch = tuple[Any, str, Any]  # object, attribute, what stands in for it
+Patch = tuple[Any, str, Any]  # object, attribute, replacement
 
 
 @dataclass(frozen=True, slots=True)

@@ -108,7 +108,7 @@ class Snapshots:
         found = decode_snapshot(file.pread(file.size(), 0))
         raft = self.node.raft
         if found is not None and raft.lacks_database and found[0].index >= raft.log.base.index:
-            self.node.simulation.count("snapshots gone on with")
+            self.node.simulation.count("snapshots resumed")
             self.node._later(0.0, lambda: self.node._when_free(self._restore_file))
         else:
             disk.remove(SNAPSHOT)
@@ -149,7 +149,7 @@ class Snapshots:
 
     # The node that needs it
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Called after every step. Begins to pull a snapshot if the node needs one, or continues with it."""
         node = self.node
         if self.restoring is not None:
@@ -198,7 +198,7 @@ class Snapshots:
         """Begin again a little later, perhaps with another peer."""
         self._pull = None
         self._wait_until = self.node.simulation.now + 0.2
-        self.node._later(0.21, lambda: self.node._when_free(self.look))
+        self.node._later(0.21, lambda: self.node._when_free(self.check))
 
     def _receive_chunk(self, chunk: SnapshotChunk) -> None:
         pull = self._pull

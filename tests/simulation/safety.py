@@ -188,7 +188,7 @@ class Safety:
 
     def _check_hard_state(self, raft: Raft, seen: Seen) -> None:
         if raft.unsaved_hard_state is not None:
-            raise Violation("hard state first", f"{raft.node_id} went on with {raft.unsaved_hard_state} unsaved")
+            raise Violation("hard state first", f"{raft.node_id} continued with {raft.unsaved_hard_state} unsaved")
         if raft.current_term < seen.current_term:
             raise Violation("term never goes back", f"{raft.node_id} from {seen.current_term} to {raft.current_term}")
         if raft.current_term == seen.current_term and seen.voted_for and raft.voted_for != seen.voted_for:

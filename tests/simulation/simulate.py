@@ -53,7 +53,7 @@ def main(arguments: list[str] | None = None, out: TextIO = sys.stdout) -> int:
             summary["shrunk"] = _as_dict(smaller, options.mutation)
         out.write(json.dumps(summary) + "\n")
     else:
-        out.write(_in_words(summary, len(failures)) + "\n")
+        out.write(_describe(summary, len(failures)) + "\n")
         if smaller is not None:
             out.write(_shrunk_text(failures[0], smaller, options.mutation or "") + "\n")
     return 1 if failures else 0
@@ -94,7 +94,7 @@ def numbers(text: str) -> Sequence[int]:
     with suppress(ValueError):
         found = range(int(first), int(last) + 1) if dash else [int(part) for part in text.split(",")]
     if not found:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number, range (0-999) or list (1,5,9)")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number, range (0-999) or list (1,5,9)")
     return found
 
 
@@ -214,7 +214,7 @@ def _as_dict(report: Report, mutation: str | None) -> dict[str, Any]:
     }
 
 
-def _in_words(summary: dict[str, Any], failures: int) -> str:
+def _describe(summary: dict[str, Any], failures: int) -> str:
     counters = ", ".join(f"{name} {count}" for name, count in summary["counters"].items())
     return (
         f"{summary['seeds']} seeds, {summary['nodes']} nodes, {summary['steps']} steps, "

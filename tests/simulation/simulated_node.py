@@ -350,7 +350,7 @@ class SimulatedNode(NodeCalls):
         if self.simulation.profile.has_leases:
             self.leases.keep_reading()
         if self.simulation.has_snapshots:
-            self.snapshots.look()
+            self.snapshots.check()
         if state.log_sync_work.notified and not state.log_writer_busy:  # type: ignore[attr-defined]
             self._begin_log_write()
         if state.apply_work.take() and not self._apply_scheduled:  # type: ignore[attr-defined]

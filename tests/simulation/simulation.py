@@ -193,7 +193,7 @@ class Simulation:
         if self.now >= self._moved_at + 0.01:
             self._moved_at, self._moved_step = self.now, self.step
         elif self.step > self._moved_step + MAX_STEPS_AT_ONCE:
-            raise Violation("time goes on", f"{MAX_STEPS_AT_ONCE} events without 0.01 s: somebody never rests")
+            raise Violation("time advances", f"{MAX_STEPS_AT_ONCE} events without 0.01 s: something is in a busy loop")
         function(argument)
 
     def moment(self) -> float:

@@ -36,8 +36,8 @@ def test_a_repeat_gets_the_recorded_answer_and_changes_nothing():
 
 def test_an_unknown_session_and_a_forgotten_sequence_are_refused():
     machine = opened()
-    stranger = client_payload(COMMAND, b"t" * 16, 1, 0, command_body("k", "append", "y"))
-    outcomes = machine.apply(batch(3, stranger, append(1, "x"), append(2, "z", below=2), append(1, "x")))
+    unknown_session = client_payload(COMMAND, b"t" * 16, 1, 0, command_body("k", "append", "y"))
+    outcomes = machine.apply(batch(3, unknown_session, append(1, "x"), append(2, "z", below=2), append(1, "x")))
     assert [outcome.status for outcome in outcomes] == [REFUSED, APPLIED, APPLIED, REFUSED]
     assert machine.read("k") == ("x", "z")
 

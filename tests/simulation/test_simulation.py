@@ -155,7 +155,7 @@ def test_numbers_are_read(text, seeds):
 
 @pytest.mark.parametrize("text", ["9-0", "3-", "", "x"])
 def test_wrong_numbers_are_refused_with_the_form_of_right_ones(text):
-    with pytest.raises(ArgumentTypeError, match="is no number, range"):
+    with pytest.raises(ArgumentTypeError, match="is not a number, range"):
         numbers(text)
 
 

@@ -74,7 +74,7 @@ def test_a_snapshot_of_sqlite_is_a_database(machine, tmp_path):
     assert [path.name for path in tmp_path.glob("snapshot*")] == ["snapshot"]
 
 
-def test_an_installed_snapshot_takes_the_database_back_to_its_index_and_apply_continues_from_there(machine, tmp_path):
+def test_an_installed_snapshot_resets_the_database_to_its_index_and_apply_continues_from_there(machine, tmp_path):
     snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
     at = machine.position(), machine.watch.history.value_at(5)
     add(machine, "washer")

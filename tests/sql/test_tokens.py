@@ -28,7 +28,7 @@ def test_each_database_has_its_own_comments_and_strings():
 
 
 @pytest.mark.parametrize(
-    ("sql", "subcommand"),
+    ("sql", "keyword"),
     [
         ("WITH a AS (SELECT 1), b (x, y) AS NOT MATERIALIZED (DELETE FROM t) INSERT INTO t SELECT 1", "INSERT"),
         ("WITH RECURSIVE replace AS (SELECT 1) SELECT * FROM replace", "SELECT"),
@@ -40,9 +40,9 @@ def test_each_database_has_its_own_comments_and_strings():
         ("WITH", ""),
     ],
 )
-def test_main_verb_skips_common_table_expressions(sql, subcommand):
+def test_main_keyword_skips_common_table_expressions(sql, keyword):
     words = Words(postgresql_tokens(sql))
-    assert words[words.main_keyword()] == subcommand
+    assert words[words.main_keyword()] == keyword
 
 
 COMMENTS = ("{}", "/* INSERT; */ {}", "-- CREATE\n{}", "{} /*route='x; DROP',traceparent='00-1'*/", "{} -- OR FAIL")

@@ -259,8 +259,8 @@ class AttachedNode:
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return self._nodes.client(self._nodes.pinned).claim_write_lock(claim)
 
-    def allocate_keys(self, draw: KeyRequest, timeout: float) -> AllocatedKeys | None:
-        return self._nodes.client(self._nodes.pinned).allocate_keys(draw, timeout)
+    def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
+        return self._nodes.client(self._nodes.pinned).allocate_keys(key_request, timeout)
 
     def release_write_lock(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).release_write_lock(key)

@@ -112,7 +112,7 @@ class Clients:
         for name in [name for name in self._running if self._beside[name] == node_id]:
             self._end(name)
 
-    def look_for_the_dead(self) -> list[str]:
+    def find_dead_processes(self) -> list[str]:
         """Replace clients that have ended by themselves. Returns a text for each."""
         found = []
         for name, process in list(self._running.items()):

@@ -95,7 +95,7 @@ class Feed(Workload):
 
     def poll(self) -> None:
         self._is_finished = next(self._deletions, True) is True
-        self._problems += self._steady.look_for_the_dead() + self._writers.look_for_the_dead()
+        self._problems += self._steady.find_dead_processes() + self._writers.find_dead_processes()
 
     def is_finished(self) -> bool:
         return self._is_finished

@@ -277,7 +277,7 @@ class Nemesis:
     def tick(self) -> None:
         """End faults whose time is over, and find nodes and clients that ended by themselves. Call it often."""
         now = clock.monotonic()
-        self._look_for_the_dead()
+        self._find_dead_processes()
         for strike in list(self.active):
             if strike.ends_at <= now:
                 self._heal(strike)
@@ -352,7 +352,7 @@ class Nemesis:
             self.restarts += 1
             node.start()
 
-    def _look_for_the_dead(self) -> None:
+    def _find_dead_processes(self) -> None:
         for node in self._cluster:
             if node.is_running or node.node_id in self._down:
                 continue
@@ -369,7 +369,7 @@ class Nemesis:
             elif code == 0:
                 self.found.append(f"node {node.node_id} ended with exit code 0 though its fsync failed")
             self._restart(node.node_id)
-        self.found.extend(self._clients.look_for_the_dead())
+        self.found.extend(self._clients.find_dead_processes())
 
     def _started_without_server(self, node: NodeProcess) -> bool:
         """A node refuses to start while its database is down, and a slow start can last into the next round."""

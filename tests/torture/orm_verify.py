@@ -51,8 +51,8 @@ def judge(calls: Sequence[Call], database: Path, at: float, strikes: Sequence[St
     transactions.append(Transaction("the end", final.reads(transactions), began_at=at, ended_at=at))
     result = serializability.check(transactions)
     problems = [*ledger.problems(), *result.problems()]
-    for look in (_money, _jobs, _names, _hits, _too_long):
-        problems += look(calls, final)
+    for check in (_money, _jobs, _names, _hits, _too_long):
+        problems += check(calls, final)
     promises = _promises(calls, final, strikes)
     for promise, checked in promises.items():
         problems += checked.problems(promise)

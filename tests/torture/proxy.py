@@ -85,7 +85,7 @@ class ProxyNetwork:
             try:
                 await self._carry(target, reader, writer)
             except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, msgspec.MsgspecError):
-                pass  # one side is gone, or the client was no node
+                pass  # one side is gone, or the client was not a node
             finally:
                 self._tasks.discard(task)
                 writer.close()

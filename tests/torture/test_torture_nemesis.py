@@ -124,7 +124,7 @@ class Recorder:
     def resume(self, name):
         self.paused.discard(name)
 
-    def look_for_the_dead(self):
+    def find_dead_processes(self):
         return []
 
 

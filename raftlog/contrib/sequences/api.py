@@ -33,7 +33,7 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
 
     Raises:
         TransactionManagementError: Called outside a transaction, or inside a command, which must use `allocate()`.
-        TransactionConflict: Raised at commit if a concurrent transaction drew from the same sequence. Retry it.
+        TransactionConflict: Raised at commit if a concurrent transaction allocated from the same sequence. Retry it.
         ValueError: An argument is invalid.
     """
     key = key_of(name, restart, at)

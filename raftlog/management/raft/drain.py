@@ -9,7 +9,7 @@ Streams of server-sent events never finish, so raftlog's middleware ends them af
 then reconnect to another host.
 
 Draining is refused if the other hosts could not continue without this one. With --undo, the command returns once the
-host is ready and the balancer has had time to notice, so that you can go on to the next host.
+host is ready and the balancer has had time to notice, so that you can continue with the next host.
 
 examples:
   manage.py raft drain

@@ -105,7 +105,7 @@ class Scanner(Component):
                 if is_due and self.scan(REST_AFTER_CHANGE if changes != seen else REST_ROUTINE):
                     self._changes_seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
                 self.scan_unhashed()
-                self.establish()
+                self.propose_remainders()
             set_status("waiting for a reason to compare tables")
             self._watch.wait(INTERVAL)
 
@@ -171,7 +171,7 @@ class Scanner(Component):
             if self.scan(REST_ROUTINE, [table]):
                 del self._due[table]
 
-    def establish(self) -> None:
+    def propose_remainders(self) -> None:
         """Propose each remainder that a majority of the voters has found."""
         waiting = {table: found for table, found in dict(self._found).items() if self._proposed.get(table) != found}
         voters, disputed = self._service.state.raft.configuration.all_voters, []

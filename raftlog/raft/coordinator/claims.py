@@ -83,7 +83,7 @@ class Claims:
         # The answer to new claims, and whether renewals get it too. Changes: stop().
         self._refusal: ClaimAnswer | None = None
         self._refuses_holders = False
-        # The entry of the last grant that this node gave back in this term, or 0, and when it did so.
+        # The entry of the last grant that this node released in this term, or 0, and when it did so.
         self._behind_index = 0
         self._withdrew_at = -inf
         self._paused_until = -inf  # _follow_apply() resets it once it has passed
@@ -168,7 +168,7 @@ class Claims:
         return index <= raft.commit_index and changes_no_rows(raft.log, raft.last_applied, index)
 
     def _withdraw(self, index: int, now: float) -> None:
-        """Withdraw all claims that no caller holds. The callers go on waiting."""
+        """Withdraw all claims that no caller holds. The callers keep waiting."""
         if now < self._withdrew_at + SLOW_FOR:
             self._paused_until = now + SLOW_PAUSE
         self._behind_index, self._withdrew_at, self.has_changed = index, now, True
@@ -181,7 +181,7 @@ class Claims:
             self._holder, self._holder_named_at = response.holder, now
         for key, claimed in self.open.items():
             if response.sent_at < claimed.since and not claimed.claim.granted_at:
-                continue  # it may name a grant that has been given back
+                continue  # it may name a grant that has been released
             index = response.granted.get(key, 0)
             # A delayed request can make the leader grant a lapsed lock again, after writes that its holder missed.
             if index and claimed.claim.granted_at in (0, index):
@@ -219,7 +219,7 @@ class Claims:
         return ready
 
     def _follow_apply(self, now: float) -> None:
-        """Give back a grant that this node could not use in time, or ask again once it has caught up."""
+        """Release a grant that this node could not use in time, or ask again once it has caught up."""
         if self._paused_until <= now:
             self._paused_until = -inf
         for claimed in self.open.values():

@@ -205,7 +205,7 @@ class LockTable:
             self.requests.pop(key, None)
 
     def take_released(self) -> HeldBack | None:
-        """Remove and return the payloads to append next, or None if there are none or they must go on waiting."""
+        """Remove and return the payloads to append next, or None if there are none or they must keep waiting."""
         return self._take() if self.held_back and not self.is_closed else None
 
     def _take(self) -> HeldBack:

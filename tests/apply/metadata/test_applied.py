@@ -74,16 +74,16 @@ def mixed_log():
     return log.payloads
 
 
-def before_each_statement(monkeypatch, look):
+def before_each_statement(monkeypatch, callback):
     raw, execute = connection.connection, psycopg.Cursor.execute
 
     def looking(cursor, *arguments, **options):
         if cursor.connection is raw:
-            look(arguments[0])
+            callback(arguments[0])
         return execute(cursor, *arguments, **options)
 
     if connection.vendor == "sqlite":
-        sqlite3.Connection.set_trace_callback(raw, look)  # also for raftlog's own statements
+        sqlite3.Connection.set_trace_callback(raw, callback)  # also for raftlog's own statements
     else:
         monkeypatch.setattr(psycopg.Cursor, "execute", looking)
 

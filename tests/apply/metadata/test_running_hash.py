@@ -94,7 +94,7 @@ def test_the_running_hash_does_not_depend_on_batches(replicated_sqlite, seed):
     assert len({value for value, _ in found[0]}) > 20
 
 
-def test_a_command_that_draws_from_its_process_gives_another_running_hash(replicated_sqlite):
+def test_a_command_that_takes_a_value_from_its_process_gives_another_running_hash(replicated_sqlite):
     values = []
     for drawn in (1, 2):
         with replicated_sqlite():
@@ -250,7 +250,7 @@ def test_the_page_about_fingerprints_has_the_hashes_of_this_version():
 VECTORS = {"row": "893d697a17bdddf3836a2f4119763786", "value": "69fdbf9ed3aaaec74273a0da76d30032"}
 
 
-def test_a_short_transaction_that_fails_leaves_nothing_and_gives_the_write_lock_back(replicated_sqlite):
+def test_a_short_transaction_that_fails_leaves_nothing_and_releases_the_write_lock(replicated_sqlite):
     with replicated_sqlite():
         machine, log = new_machine("default"), opened()
         apply_all(machine, log.payloads)

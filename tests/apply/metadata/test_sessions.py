@@ -114,7 +114,7 @@ def test_a_session_expires_by_log_time(transactions):
     assert transactions.apply(5, sequence=3, log_time=3 * SESSION_TTL + 1) == "refused"  # it stays expired
 
 
-def test_a_session_is_no_younger_where_log_time_is_set_back(transactions):
+def test_a_session_does_not_get_younger_when_log_time_is_set_back(transactions):
     year = 365 * SESSION_TTL
     transactions.sessions.open(SESSION, 2, year)
     transactions.apply(3, sequence=1, log_time=year)

@@ -96,7 +96,7 @@ def draw(ctx) -> dict:
 
 @command
 def return_object(ctx):
-    return Item.objects.create(id=ctx.index, name="a model is no value")
+    return Item.objects.create(id=ctx.index, name="a model is not a value")
 
 
 @command

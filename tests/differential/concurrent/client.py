@@ -18,7 +18,7 @@ from django.db import DatabaseError, close_old_connections, connections, transac
 from tests.differential.steps import Step
 
 WAIT_TIMEOUT: Final = 60.0  # seconds that a client waits for a lock; no program holds one for that long
-IMPATIENCE: Final = 0.05  # the same in an "impatient" step, which only runs while another client has the lock
+SHORT_TIMEOUT: Final = 0.05  # the same in a "timeout" step, which only runs while another client has the lock
 LOCKED: Final = "OperationalError: database is locked"
 
 # raftlog's own queries are not part of a program. Savepoints touch nothing that other clients see.
@@ -96,7 +96,7 @@ class Client:
             self._connect()
             self.rest(State.IDLE)
             while self.step is not None and not self._is_dismissed:
-                self.outcome = self._impatiently(self.step) if self.step.kind == "impatient" else self._try(self.step)
+                self.outcome = self._try_briefly(self.step) if self.step.kind == "timeout" else self._try(self.step)
                 self.rest(State.IDLE)
             while self.blocks:
                 self._try(Step("rollback"))
@@ -136,15 +136,15 @@ class Client:
             return repr(result)
         return "ok"
 
-    def _impatiently(self, step: Step) -> str:
+    def _try_briefly(self, step: Step) -> str:
         """Run the step on a connection with a short `timeout`. Load can only lengthen the time that is checked."""
         settings = self.connection.settings_dict
         options = settings["OPTIONS"]
         self.connection.close()
-        settings["OPTIONS"] = {**options, "timeout": IMPATIENCE}
+        settings["OPTIONS"] = {**options, "timeout": SHORT_TIMEOUT}
         began = time.monotonic()
         outcome = self._try(step)
-        has_waited = time.monotonic() - began >= 0.9 * IMPATIENCE
+        has_waited = time.monotonic() - began >= 0.9 * SHORT_TIMEOUT
         self.connection.close()
         settings["OPTIONS"] = options
         return f"{outcome}, {'after' if has_waited else 'before'} the timeout"

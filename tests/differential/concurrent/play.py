@@ -5,7 +5,7 @@ The kinds of steps are:
 - "code": an expression. "start" is the same, but pauses before its second statement until the client's next turn.
 - "begin": enters the context manager in its text. "commit" and "rollback" leave the innermost one.
 - "boundary": an expression that starts a request, a task or a connection.
-- "impatient": an expression that waits for another client's lock until the timeout.
+- "timeout": an expression that waits for another client's lock until the timeout.
 - "sleep": time passes.
 
 A step that does not fit is skipped, such as one whose client is waiting. Any part of a program is therefore a program.
@@ -63,7 +63,7 @@ class Side(ABC):
 
     @abstractmethod
     def is_locked(self) -> bool:
-        """Whether a client has a lock that an "impatient" step would wait for."""
+        """Whether a client has a lock that a "timeout" step would wait for."""
 
     @abstractmethod
     def sleep(self, seconds: float) -> None:
@@ -118,7 +118,7 @@ def _ending(side: Side) -> Iterator[Step]:
 def _fits(side: Side, client: Client, step: Step) -> bool:
     if step.kind in ("commit", "rollback"):
         return bool(client.blocks)
-    if step.kind == "impatient":
+    if step.kind == "timeout":
         return not client.blocks and side.is_locked()
     return step.kind != "boundary" or not client.blocks
 
@@ -152,7 +152,7 @@ def _take(side: Side, step: Step) -> bool:
     return True
 
 
-_FORMS: Final = {"begin": "with {}:", "impatient": "{}  # with a short timeout"}
+_FORMS: Final = {"begin": "with {}:", "timeout": "{}  # with a short timeout"}
 
 
 def _outcome(client: Client) -> str:

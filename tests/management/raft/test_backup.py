@@ -101,7 +101,7 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
         ("name", "set it to the backup's name"),
     ],
 )
-def test_a_restore_sets_nothing_aside_for_a_backup_that_it_cannot_use(applied, tmp_path, settings, fault, text):
+def test_a_restore_moves_nothing_aside_for_a_backup_that_it_cannot_use(applied, tmp_path, settings, fault, text):
     location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
     settings.STORAGES = {"backups": location}
     settings.RAFTLOG = {"DATA_DIR": tmp_path / "raft", "SECRET_KEYS": ["k" * 32]}

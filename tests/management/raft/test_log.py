@@ -121,10 +121,10 @@ def test_a_copied_directory_is_read_and_left_as_it_is(directory, tmp_path):
 
 
 def test_follow_shows_new_entries(directory, monkeypatch):
-    looks = iter([entries(31, 2, 2), entries(33, 1, 2)])
+    batches = iter([entries(31, 2, 2), entries(33, 1, 2)])
 
     def sleep(seconds):
-        batch = next(looks, None)
+        batch = next(batches, None)
         if batch is None:
             raise KeyboardInterrupt
         directory.log.append(batch)

@@ -1,4 +1,4 @@
-"""`raft repair --database` sets a database aside, and names the source of the new one. Without a source it refuses."""
+"""`raft repair --database` moves a database aside, and names the source of the new one. Without a source it refuses."""
 
 import io
 import sqlite3

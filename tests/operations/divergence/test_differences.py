@@ -229,7 +229,7 @@ def test_another_connections_commit_is_noticed(replicated_sqlite):
         machine, log = new_machine("default"), Log()
         log.transaction(Inserts(0, [[1, "a", 1]]), base=3)
         apply_all(machine, log.writer.payloads)
-        machine.notice_other_writers()  # the first look on a connection has nothing to compare with
+        machine.notice_other_writers()  # the first check on a connection has nothing to compare with
         before = machine.watch.changes
         machine.notice_other_writers()
         assert machine.watch.changes == before

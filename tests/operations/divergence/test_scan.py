@@ -51,12 +51,12 @@ class Host(Database):
         self.index += 1
         self.applier.apply_alone(self.index, reservation(step))
 
-    def look(self):
+    def run_round(self):
         """One round of the scan thread."""
         self.watch.note_unhashed(self.applier.versions.unhashed)
         self.applier.versions.unhashed = {}
         self.scanner.scan_unhashed()
-        self.scanner.establish()
+        self.scanner.propose_remainders()
 
     @property
     def remainder(self):
@@ -81,17 +81,17 @@ def hosts(tmp_path, monkeypatch):
 
 def test_hosts_at_different_entries_establish_the_checksum_with_one_read_each(hosts):
     a, b, c = hosts
-    a.look()
+    a.run_round()
     assert not a.proposals
     for host in hosts:
         host.apply("t", [[50, "later"]])
-    b.look()
-    c.look()
+    b.run_round()
+    c.run_round()
     for host in hosts:
         host.apply("t", [[51, "still later"]])
         host.apply_checksum(b.proposals[0])
         host.apply_checksum(c.proposals[0])  # has no effect
-        host.look()
+        host.run_round()
         assert (host.remainder, host.edits, host.open_reader.call_count) == ((0, EMPTY), [], 1)
 
 
@@ -100,11 +100,11 @@ def test_a_host_with_other_rows_is_outvoted_and_finds_that_out(hosts, has_looked
     a, b, c = hosts
     a.raw.execute("UPDATE t SET v = 'other' WHERE id = 3")
     for host in (a, b, c, a) if has_looked else (b, c):
-        host.look()
+        host.run_round()
     assert not a.proposals
     for host in hosts:
         host.apply_checksum(c.proposals[0])
-        host.look()
+        host.run_round()
     assert [host.edits for host in hosts] == [["t"], [], []]
 
 
@@ -113,7 +113,7 @@ def test_without_a_majority_nobody_is_condemned(hosts):
     del a.hosts["c"]
     a.raw.execute("DELETE FROM t WHERE id = 3")
     for host in (a, b, a):
-        host.look()
+        host.run_round()
     for host in (a, b):
         assert host.proposals == host.edits == []
         assert "rows of t differ between hosts" in host.scanner.status()["warnings"][0]
@@ -130,11 +130,11 @@ def test_an_edit_after_the_first_read_is_found_without_peers(hosts):
 
 def test_a_checksum_for_earlier_rows_has_no_effect(hosts):
     a, b, _ = hosts
-    a.look()
-    b.look()
+    a.run_round()
+    b.run_round()
     a.apply_unhashed("UPDATE t SET v = 'newer'")
     a.apply_checksum(b.proposals[0])
-    a.look()
+    a.run_round()
     assert a.remainder.since == 3
     assert a.proposals == a.edits == []
 

@@ -41,20 +41,20 @@ def answering():
 
 
 @pytest.fixture
-def looks():
+def lookups():
     """The peers to which the node was asked to reconnect."""
     return []
 
 
 @pytest.fixture
-def known(clock, noted, answering, looks):
+def known(clock, noted, answering, lookups):
     servers = {"a": Server("a:log", "directory-a"), "b": Server("b:log", "directory-b")}
     settings = SimpleNamespace(node_id="a", address="a:mine", members={"a": "a:mine", "b": "b:settings"})
     configuration = Configuration("c" * 32, servers, ("a", "b"))
 
     def reconnect(peer):
         """Connects to the process that answers at b's address. Without one, all addresses of b are tried in vain."""
-        looks.append(peer)
+        lookups.append(peer)
         clock.now += 0.01
         for run in answering:
             if run:
@@ -133,12 +133,12 @@ def test_a_copy_is_refused_at_once_where_the_member_answers_at_its_address(known
     assert not known.runs_of("b")  # the copy has ended
 
 
-def test_the_member_is_looked_for_once_for_each_process_that_connects(known, clock, answering, looks):
+def test_the_member_is_looked_for_once_for_each_process_that_connects(known, clock, answering, lookups):
     for _ in range(3):
         clock.now += 1
         with pytest.raises(HandshakeRefused):
             admit(known, "copy")
-    assert looks == ["b"]
+    assert lookups == ["b"]
 
 
 def test_a_peer_is_accepted_if_no_process_answers_at_the_members_address(known, answering):

@@ -30,7 +30,7 @@ class Guarded(models.Model):
 
 
 def use():
-    with pghistory.context(user=1, reason="the context travels beside the statements"):
+    with pghistory.context(user=1, reason="the context is sent beside the statements"):
         tracked = Tracked.objects.create(name="a")
         Tracked.objects.filter(pk=tracked.pk).update(amount=models.F("amount") + 5)
     with pgtrigger.ignore("project_app.Guarded:protect"):

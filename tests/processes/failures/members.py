@@ -27,7 +27,7 @@ def host_runs_twice(operator):
     copy.environment["RAFTLOG_SQLITE_FILE"] = str(directory / "db.sqlite3")
     copy.start()
     yield "a"
-    operator.cluster.wait_for(lambda _: (node.status() or {}).get("leader_id"), TIMEOUT, "the member goes on")
+    operator.cluster.wait_for(lambda _: (node.status() or {}).get("leader_id"), TIMEOUT, "the member continues")
     yield
     operator.cluster.nodes.pop("the copy of c").close()
 

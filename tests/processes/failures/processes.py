@@ -94,7 +94,7 @@ def older_code(operator):
 
 
 @provokes("A host was downgraded to code that lacks a command in the log")
-def code_taken_back(operator):
+def code_downgraded(operator):
     node = operator.cluster["c"]
     node.kill()
     del node.environment[NEWER_CODE]

@@ -343,7 +343,7 @@ def test_a_repeated_offer_after_restoring_asks_for_nothing():
     assert answer.match_index == old.base_index
     match_index = cluster.rafts["a"].progress["c"].match_index
     cluster.settle()
-    assert cluster.rafts["a"].progress["c"].match_index == match_index  # an old answer takes nothing back
+    assert cluster.rafts["a"].progress["c"].match_index == match_index  # an old answer does not lower it
     assert cluster.rafts["a"].progress["c"].state is ProgressState.REPLICATE
 
 

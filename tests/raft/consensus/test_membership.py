@@ -257,7 +257,7 @@ def test_a_server_that_fell_behind_takes_entries_of_a_leader_that_it_has_never_h
     cluster.deliver(heartbeat)
     assert "d" not in behind.configuration.servers
     assert behind.knows("d", cluster.now)  # it hears that d leads, and has still not got its entries
-    assert not behind.knows("stranger", cluster.now)  # it hears its leader: nobody else is needed
+    assert not behind.knows("nonmember", cluster.now)  # it hears its leader: nobody else is needed
     cluster.run(1)
     assert behind.log.last_index == cluster.leader.log.last_index
 

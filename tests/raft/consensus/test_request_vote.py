@@ -221,7 +221,7 @@ def test_a_formed_server_refuses_a_first_election(three):
 
 def test_a_first_election_is_among_members_of_one_cluster():
     cluster = Cluster("a", "b")
-    found = answer(cluster, request("b", sender="stranger", term=1, incarnation="", last_log=(0, 0)))
+    found = answer(cluster, request("b", sender="nonmember", term=1, incarnation="", last_log=(0, 0)))
     assert not found.vote_granted
     assert "waiting to be added" in found.reason
 

@@ -5,7 +5,7 @@ from raftlog.raft.coordinator.messages import KeyRequest
 from tests.raft.server.cluster import Cluster
 
 
-def test_all_nodes_draw_consecutive_keys_above_the_counter_until_it_is_set_back_or_the_leader_changes():
+def test_all_nodes_allocate_consecutive_keys_above_the_counter_until_it_is_set_back_or_the_leader_changes():
     with Cluster(3) as cluster:
         leader = cluster.leader()
         term = cluster.raft(leader).current_term

@@ -168,7 +168,7 @@ class Behind:
         self.raft.commit_index = self.raft.last_applied = index
 
 
-def test_a_node_that_cannot_apply_gives_the_lock_back_and_asks_no_more(raft):
+def test_a_node_that_cannot_apply_releases_the_lock_and_asks_no_more(raft):
     node = Behind(raft)
     assert node.reports(0.0)
     node.grant(7, 0.0, 0.1)
@@ -179,7 +179,7 @@ def test_a_node_that_cannot_apply_gives_the_lock_back_and_asks_no_more(raft):
     assert not node.reports(60.0)
 
 
-def test_a_node_that_has_caught_up_asks_again_and_ignores_the_grant_that_it_gave_back(raft):
+def test_a_node_that_has_caught_up_asks_again_and_ignores_the_grant_that_it_released(raft):
     node = Behind(raft)
     assert node.reports(0.0)
     node.grant(7, 0.0, 0.1)
@@ -213,7 +213,7 @@ def queued(raft):
     return coordinator
 
 
-def test_a_claim_behind_another_one_of_its_node_travels_with_the_next_proposal_and_gets_no_response(queued):
+def test_a_claim_behind_another_one_of_its_node_is_sent_with_the_next_proposal_and_gets_no_response(queued):
     queued.claims.claim(claim(MINE, 2), print, bool, 0.0625)
     assert queued.take_requests("a", 0.0625) == []
     [request] = queued.take_requests("a", 0.1875, with_proposal=True)

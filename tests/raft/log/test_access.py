@@ -13,7 +13,7 @@ import pytest
 from raftlog.raft.log.access import make_database, open_beside, share_socket
 from raftlog.raft.log.filesystem import RealFileSystem
 
-APP, WEB, STRANGER = 20_001, 20_002, 20_003  # users
+APP, WEB, OTHER_USER = 20_001, 20_002, 20_003  # users
 SITE = 20_100  # the group of APP and WEB
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become other users")
@@ -102,8 +102,8 @@ def test_the_web_server_s_user_writes_and_another_user_cannot_hold_the_write_loc
     assert as_user(APP, SITE, lambda: (make_database(database), os.close(open_beside(lock, database))))
     assert as_user(WEB, SITE, lambda: os.close(open_beside(lock, database)))
     assert as_user(WEB, SITE, lambda: open(database, "r+b").close())
-    assert not as_user(STRANGER, STRANGER, lock_it)
-    assert not as_user(STRANGER, STRANGER, lambda: open(database, "rb").close())
+    assert not as_user(OTHER_USER, OTHER_USER, lock_it)
+    assert not as_user(OTHER_USER, OTHER_USER, lambda: open(database, "rb").close())
 
 
 @as_root
@@ -125,7 +125,7 @@ def test_the_nodes_socket_is_open_to_the_group_and_to_no_other_user(site):
     assert as_user(APP, SITE, serve)
     assert as_user(WEB, SITE, connect)
     assert not as_user(WEB, SITE, lambda: os.listdir(directory))
-    assert not as_user(STRANGER, STRANGER, connect)
+    assert not as_user(OTHER_USER, OTHER_USER, connect)
 
 
 @as_root

@@ -41,14 +41,14 @@ def test_second_owner_is_refused_naming_the_first(tmp_path):
     opened(tmp_path).close()
 
 
-def test_a_refused_start_gives_the_directory_back(tmp_path):
+def test_a_refused_start_releases_the_directory(tmp_path):
     opened(tmp_path).close()
     with pytest.raises(IdentityMismatch):
         opened(tmp_path, node_id="n2")
     opened(tmp_path).close()
 
 
-def test_incarnation_is_drawn_once(tmp_path):
+def test_incarnation_is_chosen_once(tmp_path):
     opened(tmp_path).close()
     storage = opened(tmp_path, new_incarnation="ff" * 16)
     assert storage.metadata.incarnation == INCARNATION

@@ -1,4 +1,4 @@
-"""Entries without a waiting caller are gathered. A caller waits for nothing but its own entry."""
+"""Entries without a waiting caller are batched. A caller waits for nothing but its own entry."""
 
 import queue
 
@@ -33,20 +33,20 @@ def test_entries_are_due_at_once_if_a_caller_waits(count, is_awaited, due_at):
     assert pace().due_at(count, is_awaited=is_awaited) == due_at
 
 
-def test_the_first_entries_are_due_at_once_and_so_are_all_if_gathering_saves_nothing():
+def test_the_first_entries_are_due_at_once_and_so_are_all_if_batching_saves_nothing():
     fresh = ApplyPace()
     fresh.max_entries = 256
     assert fresh.due_at(1, is_awaited=False) == NOW
     assert pace(max_entries=0).due_at(1, is_awaited=False) == NOW
 
 
-def test_an_eager_node_never_gathers():
+def test_an_eager_node_never_batches():
     eager = pace()
     eager.is_eager = True
     assert eager.due_at(1, is_awaited=False) == NOW
 
 
-class GatheringMachine(RecordingMachine):
+class BatchingMachine(RecordingMachine):
     max_entries = 256
     collects_batches = True
 
@@ -59,14 +59,14 @@ class GatheringMachine(RecordingMachine):
         return super().apply(batch)
 
 
-class GatheringCluster(Cluster):
+class BatchingCluster(Cluster):
     def make_machine(self, node_id):
-        return GatheringMachine()
+        return BatchingMachine()
 
 
-def test_followers_gather_and_the_callers_node_answers_at_once(monkeypatch):
+def test_followers_batch_and_the_callers_node_answers_at_once(monkeypatch):
     monkeypatch.setattr(apply_pace, "WITHOUT_CALLERS", 0.2)
-    with GatheringCluster(3) as cluster:
+    with BatchingCluster(3) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         cluster.propose(leader, cluster.payloads(1))  # the election's entries are applied before this one
         before = {node_id: machine.batches for node_id, machine in cluster.machines.items()}
@@ -83,9 +83,9 @@ def test_followers_gather_and_the_callers_node_answers_at_once(monkeypatch):
         cluster.wait(lambda: len({len(machine.applied) for machine in machines}) == 1, "all apply everything")
 
 
-def test_a_read_at_an_index_does_not_wait_for_the_gathering(monkeypatch):
+def test_a_read_at_an_index_does_not_wait_for_a_batch(monkeypatch):
     monkeypatch.setattr(apply_pace, "WITHOUT_CALLERS", 3600.0)
-    with GatheringCluster(3) as cluster:
+    with BatchingCluster(3) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         for payload in cluster.payloads(5):
             cluster.propose(leader, [payload])

@@ -42,7 +42,7 @@ def test_the_node_sees_when_an_application_last_read(node, descriptor):
     assert node.wanted_at == 101.0
 
 
-def test_a_record_with_parts_of_two_leases_is_no_lease(node, descriptor):
+def test_a_record_with_parts_of_two_leases_is_not_a_lease(node, descriptor):
     node.write(LEASE._replace(until=-inf))
     old = os.pread(descriptor, 4096, 0)
     node.write(LEASE._replace(marks=0))

@@ -73,7 +73,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_follows_once_there_is_room(c
     outcomes = cluster.propose(others[0], cluster.payloads(3), timeout=30.0)
     assert {outcome.status for outcome in outcomes} == {APPLIED}, "no caller fails"
     cluster.wait(lambda: leader not in cluster.leaders(), "leadership is handed over")
-    print(f"full disk: writes went on and another leads after {(clock.monotonic() - began) * 1000:.0f} ms")
+    print(f"full disk: writes continued and another leads after {(clock.monotonic() - began) * 1000:.0f} ms")
     new_leader = cluster.leader(among=others)
     assert {o.status for o in cluster.propose(new_leader, cluster.payloads(5), timeout=30.0)} == {APPLIED}
     assert "the disk is full" in problems(cluster, leader)

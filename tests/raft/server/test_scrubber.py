@@ -79,7 +79,7 @@ def test_damage_is_reported_once_and_stays_in_the_status(storage, reports, scrub
     assert status["last_pass"]["read_bytes"] > 0.8 * status["total_bytes"] > 150_000
 
 
-def test_damage_of_the_open_segment_is_reported_if_a_second_look_finds_it(storage, reports, scrub):
+def test_damage_of_the_open_segment_is_reported_if_a_second_scan_finds_it(storage, reports, scrub):
     with open(storage.log._open.path, "r+b") as file:
         file.seek(512 + 90)
         file.write(b"damage")

@@ -92,7 +92,7 @@ def test_the_step_down_timer_leaves_an_election_to_the_other_one(state):
     assert state.monitor.waited_for == [LONGEST_WAIT, 1.0 + SHORTEST_WAIT]
 
 
-def test_the_step_down_timer_looks_by_itself_once_after_a_commit(state):
+def test_the_step_down_timer_checks_by_itself_once_after_a_commit(state):
     """Later commits have later deadlines, so they need not wake it."""
     state.commit_notice_at = 0.01
     state.monitor.steps = [state.at(0.01), state.stop]

@@ -164,7 +164,7 @@ def main() -> None:
     inbound = Inbound(
         service,  # type: ignore[arg-type]  # it does what the tests need of a RaftServer
         identity,
-        allow_peer=lambda node_id: node_id != "stranger",
+        allow_peer=lambda node_id: node_id != "nonmember",
         requests={
             "status": service.status,
             "release": service.release,

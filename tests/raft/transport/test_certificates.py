@@ -62,8 +62,8 @@ def test_hosts_of_one_cluster_trust_each_other_and_no_copied_file_is_needed(tmp_
 
 @pytest.mark.parametrize(("secret", "cluster"), [(OTHER, "shop"), (OLD, "another")])
 def test_another_secret_or_another_cluster_is_not_trusted(tmp_path: Path, secret: bytes, cluster: str) -> None:
-    stranger = made(tmp_path / "stranger", secret, cluster=cluster)
-    assert not connects(made(tmp_path / "a", OLD), stranger)
+    untrusted = made(tmp_path / "untrusted", secret, cluster=cluster)
+    assert not connects(made(tmp_path / "a", OLD), untrusted)
 
 
 def test_while_secrets_rotate_hosts_of_the_old_and_the_new_one_trust_each_other(tmp_path: Path) -> None:

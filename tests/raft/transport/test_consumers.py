@@ -195,14 +195,14 @@ def test_a_bad_frame_ends_its_connection_and_no_other(
 def test_a_node_outside_the_cluster_is_refused(echo_node: EchoNode) -> None:
     """A node outside the configuration is refused once it has proved to hold the secret."""
     with open_socket(echo_node) as socket:
-        handshake = ClientHandshake(identity("stranger"), PEER, PEER_CODEC, recipient="b")
+        handshake = ClientHandshake(identity("nonmember"), PEER, PEER_CODEC, recipient="b")
         socket.send(handshake.hello())
         data = socket.recv(WAIT)
         assert isinstance(data, bytes)
         with suppress(ConnectionClosed):  # the node may refuse the first answer before the second is sent
             for answer in handshake.receive(data):
                 socket.send(answer)
-        assert closed_with(socket) == (UNKNOWN_NODE, "'stranger' is not a member of this cluster")
+        assert closed_with(socket) == (UNKNOWN_NODE, "'nonmember' is not a member of this cluster")
 
 
 def test_the_unix_socket_is_for_this_user_only(echo_node: EchoNode) -> None:

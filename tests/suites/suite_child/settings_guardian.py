@@ -6,5 +6,5 @@ from suite_child.environment import RAFTLOG, databases
 
 __all__ = ["RAFTLOG"]
 
-SECRET_KEY = "not drawn by lot"
+SECRET_KEY = "not random"
 DATABASES = databases("default")

@@ -38,9 +38,9 @@ SELECT waiter.application_name FROM pg_stat_activity waiter, pg_stat_activity ho
 WHERE waiter.application_name = ANY(%(names)s) AND holder.application_name = ANY(%(names)s)
     AND holder.application_name <> waiter.application_name AND waiter.wait_event_type = 'Lock'
     AND holder.pid = ANY(pg_blocking_pids(waiter.pid))"""
-_PATIENT: Final = "SET lock_timeout = 0; SET deadlock_timeout = '1h'"
+_NO_TIMEOUTS: Final = "SET lock_timeout = 0; SET deadlock_timeout = '1h'"
 _DETECTING: Final = "SET lock_timeout = 0; SET deadlock_timeout = 5"
-_IMPATIENT: Final = "SET lock_timeout = 150; SET deadlock_timeout = 5"
+_SHORT_TIMEOUTS: Final = "SET lock_timeout = 150; SET deadlock_timeout = 5"
 
 
 class Client:
@@ -134,10 +134,10 @@ class Run:
 
     def _send(self, number: int, sql: str, *, is_plain: bool = False) -> None:
         waiter, may_wait = self._waiter, not self._waiter
-        limits = "" if is_plain else _PATIENT if may_wait else _IMPATIENT
+        limits = "" if is_plain else _NO_TIMEOUTS if may_wait else _SHORT_TIMEOUTS
         self._stock.clients[number].send(sql, limits)
         expected = self._stock.outcome(number, may_wait=may_wait)
-        if limits == _IMPATIENT and expected != TIMED_OUT:  # a slow machine must not cause a timeout
+        if limits == _SHORT_TIMEOUTS and expected != TIMED_OUT:  # a slow machine must not cause a timeout
             limits = _DETECTING
         self._raftlog.clients[number].send(sql, limits)
         self.lines.append(f"{CLIENTS[number]}: {sql}")

@@ -68,7 +68,7 @@ class Hosts(Side):
     def _has_settled(self) -> bool:
         self.check_leader()
         running = self.running()
-        if any(client.step is not None and client.step.kind == "impatient" for client in running):
+        if any(client.step is not None and client.step.kind == "timeout" for client in running):
             return False
         # Releases and withdrawals reach the leader later, so its view must also agree with that of the clients.
         holders = {self._nodes[client.host] for client in self.clients if client not in running and _has_lock(client)}

@@ -75,7 +75,7 @@ GROUPS: Final = (
     (5, "rollback", ("",)),
     (9, "boundary", ("request()", "request()", "close_old_connections()")),
     (2, "boundary", CONNECTS),
-    (2, "impatient", (*WRITES, *(f"{begin}.__enter__()" for begin in BEGINS[1:]))),
+    (2, "timeout", (*WRITES, *(f"{begin}.__enter__()" for begin in BEGINS[1:]))),
 )
 SLEEPS: Final = 0.05  # the share of programs in which more time passes than a read may lag
 

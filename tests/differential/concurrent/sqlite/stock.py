@@ -140,7 +140,7 @@ class Stock(Side):
     ) -> Any:
         client, session = self.clients[host], self._sessions[host]
         raw, run = client.connection.connection, partial(execute, sql, parameters, many, context)
-        if client.step.kind == "impatient":
+        if client.step.kind == "timeout":
             return run()  # with SQLite's own busy handler
         if raw is not session.raw:
             session.raw = raw
