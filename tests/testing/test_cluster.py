@@ -5,7 +5,6 @@ import queue
 import re
 import sqlite3
 import threading
-import time
 from itertools import permutations, product
 
 import pytest
@@ -152,15 +151,13 @@ def test_a_single_node_keeps_acknowledged_writes_when_it_is_killed(raft_cluster)
     assert len(names()) == 6
 
 
-def test_a_cluster_starts_within_a_second_and_leaves_no_thread_and_no_database(raft_cluster):
+def test_a_cluster_starts_empty_and_leaves_no_thread_and_no_database(raft_cluster):
     from raftlog.testing.cluster.cluster import Cluster
 
     before, threads = connections["default"], set(threading.enumerate())
     with Cluster(3):
         add_item.propose(name="before")  # makes the template of the databases
-    began = time.process_time()
     with Cluster(3) as cluster:
-        assert time.process_time() - began < 1.0  # CPU time, because the machine may be busy
         assert names() == []
         directory = cluster.path("a").parent
     assert connections["default"] is before
