@@ -16,7 +16,7 @@ from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
-from tests.raft.server import cluster as runtime
+from tests.raft.server import cluster as server_cluster
 from tests.raft.server.cluster import RecordingMachine
 
 NOTHING_KEPT = SimpleNamespace(
@@ -100,7 +100,7 @@ class SnapshotMachine(RecordingMachine):
         return header
 
 
-class SnapshotCluster(runtime.Cluster):
+class SnapshotCluster(server_cluster.Cluster):
     """Each node serves and pulls snapshots, and compacts its log when compact() is called."""
 
     def __init__(self, count, directory):

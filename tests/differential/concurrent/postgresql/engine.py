@@ -205,8 +205,8 @@ class Engine:
         run = Run(*self._sides)
         for side in self._sides:
             assert "Error" not in side.clients[0].run(programs.ROWS)
-            if any("shape" in step.text for step in steps):
-                assert "Error" not in side.clients[0].run(programs.SHAPE)
+            if any("altered" in step.text for step in steps):
+                assert "Error" not in side.clients[0].run(programs.RECREATE_ALTERED)
         for step in steps:
             run.take(step)
         run.finish()

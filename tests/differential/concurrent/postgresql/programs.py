@@ -37,22 +37,20 @@ CREATE FUNCTION number() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
     RETURN NEW;
 END $$;
 CREATE TRIGGER number BEFORE INSERT ON ledger FOR EACH ROW EXECUTE FUNCTION number();
-CREATE TABLE shape (id integer PRIMARY KEY, n integer);
+CREATE TABLE altered (id integer PRIMARY KEY, n integer);
 CREATE TABLE ticket (id integer PRIMARY KEY, state integer CHECK (state < 4), place integer UNIQUE);
 CREATE FUNCTION one_step() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
     IF abs(NEW.state - OLD.state) > 1 THEN RAISE 'no such transition'; END IF;
     RETURN NEW;
 END $$;
 CREATE TRIGGER one_step BEFORE UPDATE ON ticket FOR EACH ROW EXECUTE FUNCTION one_step()"""
-TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger", "ticket", "shape")
+TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger", "ticket", "altered")
 ROWS: Final = "".join(f"DELETE FROM {table}; " for table in TABLES) + (
     "INSERT INTO account VALUES (1, 0), (2, 0), (3, 0); INSERT INTO parent VALUES (1, 0), (2, 0); "
     "INSERT INTO tag VALUES (1, 'a'); INSERT INTO job SELECT generate_series(1, 9); "
     "INSERT INTO ticket VALUES (1, 0, 1), (2, 0, 2), (3, 0, 3)"
 )
-SHAPE: Final = (
-    "DROP TABLE shape; CREATE TABLE shape (id integer PRIMARY KEY, n integer); INSERT INTO shape VALUES (1, 0), (2, 0)"
-)
+RECREATE_ALTERED: Final = "DROP TABLE altered; CREATE TABLE altered (id integer PRIMARY KEY, n integer); INSERT INTO altered VALUES (1, 0), (2, 0)"
 
 _LEVELS: Final = ("", " ISOLATION LEVEL REPEATABLE READ", " ISOLATION LEVEL SERIALIZABLE")
 _MODES: Final = ("UPDATE", "UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
@@ -136,16 +134,16 @@ _STATEMENTS: Final = {
         ("code", "COPY (SELECT * FROM account ORDER BY id) TO STDOUT"),
     ],
     "schema changes": [
-        ("code", "ALTER TABLE shape ADD COLUMN {name} integer DEFAULT {new}"),
-        ("code", "ALTER TABLE shape DROP COLUMN IF EXISTS {name}"),
-        ("code", "ALTER TABLE shape ALTER n TYPE bigint"),
-        ("code", "ALTER TABLE shape ADD CHECK (n < 2)"),
-        ("code", "CREATE INDEX shape_{new} ON shape (n)"),
-        ("code", "TRUNCATE shape"),
-        ("code", "INSERT INTO shape (id, n) VALUES ({new}, {key})"),
-        ("code", "UPDATE shape SET n = n + 1 WHERE id = {key} RETURNING *"),
-        ("code", "SELECT * FROM shape WHERE id = {key} FOR {mode}{wait}"),
-        ("inside", "SELECT * FROM shape ORDER BY id"),
+        ("code", "ALTER TABLE altered ADD COLUMN {name} integer DEFAULT {new}"),
+        ("code", "ALTER TABLE altered DROP COLUMN IF EXISTS {name}"),
+        ("code", "ALTER TABLE altered ALTER n TYPE bigint"),
+        ("code", "ALTER TABLE altered ADD CHECK (n < 2)"),
+        ("code", "CREATE INDEX altered_{new} ON altered (n)"),
+        ("code", "TRUNCATE altered"),
+        ("code", "INSERT INTO altered (id, n) VALUES ({new}, {key})"),
+        ("code", "UPDATE altered SET n = n + 1 WHERE id = {key} RETURNING *"),
+        ("code", "SELECT * FROM altered WHERE id = {key} FOR {mode}{wait}"),
+        ("inside", "SELECT * FROM altered ORDER BY id"),
     ],
     "tables": [
         ("code", "LOCK TABLE account IN {table_mode} MODE"),
