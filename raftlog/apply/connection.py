@@ -56,7 +56,7 @@ class ApplyConnection:
         # Whether the latest transaction is a short one. Changes: transaction().
         self._is_short = False
         # The first infrastructure failure or RAISE(ROLLBACK) of the current entry, even if its command caught it.
-        # Set by _watch(). Cleared by transaction() and call.judge().
+        # Set by _watch(). Cleared by transaction(), and by judge() in commands/runner.py.
         self.failure: BaseException | None = None
 
     def open(self) -> Applied:

@@ -218,7 +218,7 @@ class BackendPort:
         return ""
 
     def table_reader(self) -> Any:
-        """Return a fingerprints.differences.TableReader with its own connection."""
+        """Return a TableReader (operations/divergence/differences.py) with its own connection."""
         raise NotImplementedError
 
     def fetch_open_results(self) -> None:

@@ -19,7 +19,7 @@ from raftlog.operations.divergence.differences import COMPUTED
 
 
 class BaseSnapshot(ABC):
-    """Implements fingerprints.differences.Snapshot, using the vendor's Schema."""
+    """Implements Snapshot (operations/divergence/differences.py), using the vendor's Schema."""
 
     def __init__(self, schema: Any, versions: BaseVersions) -> None:
         self._schema = schema

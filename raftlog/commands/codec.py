@@ -5,7 +5,7 @@
 - Converted: an aware datetime is decoded in UTC, a tuple as a list, and an Enum member as its value.
 
 Everything else is rejected, including sets, whose order differs between nodes. The functions are thread-safe. A
-DecodeError only says what is wrong; apply adds the remedy (call.py).
+DecodeError only says what is wrong; apply adds the remedy (runner.py).
 """
 
 from __future__ import annotations

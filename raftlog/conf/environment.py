@@ -1,7 +1,8 @@
 """Reads settings from environment variables: RAFTLOG_NODE_ID overrides RAFTLOG["NODE_ID"], and so on for every key.
 
-This module only converts text to the key's type. conf.py validates the values, wherever they came from. Other variables
-that begin with RAFTLOG_, such as RAFTLOG_FENCING_TOKEN, are ignored unless they look like a misspelled key.
+This module only converts text to the key's type. load_settings() validates the values, wherever they came from.
+Other variables that begin with RAFTLOG_, such as RAFTLOG_FENCING_TOKEN, are ignored unless they look like a misspelled
+key.
 """
 
 from __future__ import annotations

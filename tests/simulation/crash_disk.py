@@ -38,7 +38,7 @@ class NameChange:
 
 
 class CrashDisk:
-    """A `storage.filesystem.FileSystem` in memory. All files lie in one directory."""
+    """A `raft.log.filesystem.FileSystem` in memory. All files lie in one directory."""
 
     def __init__(self) -> None:
         self.inodes: dict[int, Inode] = {}

@@ -1,4 +1,4 @@
-"""A disk in memory that forgets like a real one: `storage.filesystem.FileSystem` for the simulation.
+"""A disk in memory that forgets like a real one: `raft.log.filesystem.FileSystem` for the simulation.
 
 A crash keeps the promises of `raft/log/filesystem.py`, and no others:
 

@@ -54,7 +54,7 @@ def _frozen(value: Any) -> Any:
 
 
 class KeyValueMachine:
-    """Implements runtime.ports.StateMachine; survives the crashes of its node."""
+    """Implements StateMachine (raft/server/ports.py); survives the crashes of its node."""
 
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}

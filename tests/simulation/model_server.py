@@ -202,7 +202,7 @@ def _crash(raft: Raft) -> Raft:
 
 
 def _settle(raft: Raft, now: float) -> list[ModelMessage]:
-    """Do the work that the runtime does after each use of the monitor. A follower also writes and syncs its log."""
+    """Do the work that raft/server does after each use of the monitor. A follower also writes and syncs its log."""
     sent: list[RaftMessage] = []
     for _ in range(2):  # a saved vote may make a leader at once
         _write(raft, now)

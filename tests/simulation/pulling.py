@@ -1,6 +1,6 @@
 """Snapshots in a simulated cluster: how a node makes one, pulls one over the wire, installs it, and compacts its log.
 
-The steps are those of the runtime (rule: installed snapshots). Their order keeps a node whole wherever it crashes:
+The steps are those of a real node (rule: installed snapshots). Their order keeps a node whole wherever it crashes:
 
 1. The node asks for chunks, and writes each of them into a file.
 2. It syncs the file and renames it. Now the snapshot is complete.

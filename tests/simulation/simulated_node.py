@@ -1,6 +1,6 @@
 """One node of a simulated cluster: the real core, ConsensusState and storage, driven by events instead of threads.
 
-Calls that return do the work of the runtime's threads, in the same order and under the same rules:
+Calls that return do the work of a real node's threads, in the same order and under the same rules:
 
 | thread | here |
 | --- | --- |

@@ -35,7 +35,7 @@ class LostWrites(Component):
         self._read_entry = service.read_entry
 
     def save(self, indexes: list[int], rows: Rows, reason: str) -> None:
-        """See fingerprints.lost_writes.SaveLostWrites."""
+        """See SaveLostWrites in lost_writes.py."""
         path = self._directory / f"{indexes[0]}-{indexes[-1]}.json"
         logger.critical(
             "%s: acknowledged writes may be lost: %s. They are being saved in %s. %s",

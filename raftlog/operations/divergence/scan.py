@@ -32,7 +32,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.divergence")
 
-INTERVAL: Final = 1.0  # seconds between looks for work
+INTERVAL: Final = 1.0  # seconds between checks for work
 SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
 FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first scan on a node that has no peers
 UNHASHED_DELAY: Final = 5.0  # seconds until an unhashed table is read, because the next migration may change it again

@@ -1,7 +1,7 @@
 """Raft as a state machine without I/O: no clock, no threads, no files, no logging, no global randomness.
 
 The core is deterministic: the same calls produce the same outputs. Time (`now`, in monotonic seconds) and randomness (a
-seeded `random.Random`) are passed in. Nothing here is thread-safe, so the runtime holds its monitor during every call.
+seeded `random.Random`) are passed in. Nothing here is thread-safe, so the server holds its monitor during every call.
 
 | file | contents | source |
 | --- | --- | --- |

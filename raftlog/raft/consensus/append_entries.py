@@ -4,7 +4,7 @@ Invariants:
 - A heartbeat's prev_log_index is the peer's match_index, so it succeeds regardless of what is in flight.
 - Only durable entries count: a follower acknowledges an entry only once it is on disk.
 
-The runtime logs a ProtocolViolation with a remedy, and automatically retries a proposal after LeaderBusy.
+The caller logs a ProtocolViolation with a remedy, and automatically retries a proposal after LeaderBusy.
 """
 
 from __future__ import annotations

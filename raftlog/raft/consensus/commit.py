@@ -12,7 +12,7 @@ from raftlog.raft.consensus.server_state import ServerState
 def acknowledge_match(state: ServerState, progress: Progress, match_index: int, now: float) -> bool:
     """Record that a follower has stored the log up to `match_index`. Returns whether that is new information.
 
-    Raises ProtocolViolation, which the runtime logs with the remedy.
+    Raises ProtocolViolation, which the caller logs with the remedy.
     """
     if match_index > state.log.last_index:
         raise ProtocolViolation(

@@ -1,4 +1,4 @@
-"""Events of a server, as values. The runtime logs and counts them, and transcripts print them.
+"""Events of a server, as values. The node logs and counts them, and transcripts print them.
 
 str() of an event is its log line.
 """

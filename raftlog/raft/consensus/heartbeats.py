@@ -3,7 +3,7 @@
 A leader sends one or the other to each follower, and both belong to a round (rounds.py). Every response, whether a
 success or a refusal, reports the follower's state.
 
-The runtime logs a ProtocolViolation with the remedy, and drops the message.
+The caller logs a ProtocolViolation with the remedy, and drops the message.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ class Raft(ServerState):
     # Messages and time
 
     def step(self, message: messages.RaftMessage, now: float) -> None:
-        """Handle an inbound message. Raises ProtocolViolation for an invalid one, which the runtime logs."""
+        """Handle an inbound message. Raises ProtocolViolation for an invalid one, which the caller logs."""
         if message.recipient != self.node_id or message.sender == self.node_id:
             raise ProtocolViolation(
                 f"{self.node_id} was given a message from {message.sender!r} to {message.recipient!r}"

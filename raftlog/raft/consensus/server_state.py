@@ -1,7 +1,7 @@
 """Figure 2's "State" box, field by field: what the rule files read and change.
 
 Each rule of Figure 2 is a function over one ServerState. Class Raft (raft.py) is a ServerState whose methods are
-these functions. The caller holds the runtime's monitor. A failed assertion is a bug in raftlog.
+these functions. The caller holds the server's monitor. A failed assertion is a bug in raftlog.
 """
 
 from __future__ import annotations

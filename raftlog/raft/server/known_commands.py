@@ -26,7 +26,7 @@ _SHOWN: Final = 10  # the maximum number of commands that the status lists per m
 
 
 class _Body(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """state_machine.codec.CommandBody, decoded only as far as this file needs it."""
+    """CommandBody (commands/codec.py), decoded only as far as this file needs it."""
 
     name: str
     version: int

@@ -273,7 +273,7 @@ class RaftServer:
     ) -> bool:
         """Handle a peer's authenticated requests in order. Returns False if the peer is not a member.
 
-        `arrived_at` is the time of runtime.clock.monotonic(). Any thread may call `reply`, any number of times. Raises
+        `arrived_at` is the time of utils.clock.monotonic(). Any thread may call `reply`, any number of times. Raises
         StorageFailed, which ends the node. Monitor: takes it.
         """
         if not self.knows(peer_id):

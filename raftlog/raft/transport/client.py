@@ -1,4 +1,4 @@
-"""The client through which application processes and tools talk to a node (runtime.ports.Proposer).
+"""The client through which application processes and tools talk to a node (Proposer in server/ports.py).
 
 All threads of a process share one connection. If only one proposal is pending, its thread sends it directly, because
 waking another thread is slow. Otherwise a sender thread batches the queued proposals into one frame. A reader thread

@@ -1,4 +1,4 @@
-"""The outgoing connection to one peer (runtime.ports.PeerChannel).
+"""The outgoing connection to one peer (PeerChannel in server/ports.py).
 
 Errors suggest no remedy, because raft/server/peer.py reconnects automatically.
 """

@@ -34,7 +34,7 @@ class FailFastStateMachine(DatabaseStateMachine):
 
 
 class SqlMachine:
-    """Implements testing.workload.Machine."""
+    """Implements Machine (simulation/workload.py)."""
 
     def __init__(self, workload: SqlWorkload, host: Host, rng: random.Random) -> None:
         self.on_entry: Callable[[int, int, bytes], None] = lambda index, term, payload: None

@@ -90,7 +90,7 @@ def draw_sql_profile(rng: random.Random) -> SqlProfile:
 
 
 class SqlWorkload:
-    """Implements testing.workload.Workload."""
+    """Implements Workload (simulation/workload.py)."""
 
     marks_of_transaction = staticmethod(marks_of_transaction)
 
