@@ -50,7 +50,10 @@ ROWS: Final = "".join(f"DELETE FROM {table}; " for table in TABLES) + (
     "INSERT INTO tag VALUES (1, 'a'); INSERT INTO job SELECT generate_series(1, 9); "
     "INSERT INTO ticket VALUES (1, 0, 1), (2, 0, 2), (3, 0, 3)"
 )
-RECREATE_ALTERED: Final = "DROP TABLE altered; CREATE TABLE altered (id integer PRIMARY KEY, n integer); INSERT INTO altered VALUES (1, 0), (2, 0)"
+RECREATE_ALTERED: Final = (
+    "DROP TABLE altered; CREATE TABLE altered (id integer PRIMARY KEY, n integer);"
+    " INSERT INTO altered VALUES (1, 0), (2, 0)"
+)
 
 _LEVELS: Final = ("", " ISOLATION LEVEL REPEATABLE READ", " ISOLATION LEVEL SERIALIZABLE")
 _MODES: Final = ("UPDATE", "UPDATE", "NO KEY UPDATE", "SHARE", "KEY SHARE")
