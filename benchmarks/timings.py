@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import logging
 import os
 import subprocess
 import sys
@@ -61,6 +62,7 @@ def cluster_start_seconds() -> float:
     """Return the CPU time in which a test cluster of three nodes starts."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
     django.setup()
+    logging.disable(logging.WARNING)  # nodes that start and stop log every connection
     from raftlog.testing.cluster.cluster import Cluster
 
     with Cluster(3):
