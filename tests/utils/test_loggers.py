@@ -15,7 +15,7 @@ settings.configure(SECRET_KEY="tests only", INSTALLED_APPS=["raftlog"], LOGGING=
 django.setup()
 later = logging.getLogger("raftlog.waits")
 get_wsgi_application()  # applies LOGGING again
-from raftlog import loggers
+from raftlog.utils import loggers
 loggers.ensure_output()
 logger.critical("has diverged")
 later.warning("has waited")

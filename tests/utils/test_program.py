@@ -13,7 +13,8 @@ SCRIPT = f"#!{sys.executable}\nfrom django.core.management import execute_from_c
 PROBE = """
 import json, logging
 from django.core.management import call_command
-from raftlog import checks, exceptions, program
+from raftlog import checks, exceptions
+from raftlog.utils import program
 print(json.dumps(program.argv()))
 print(exceptions.DatabaseNotAdopted("rows"))
 print(checks.error("E021", "rows", "Run `manage.py raft init`."))

@@ -7,9 +7,10 @@ import stat
 
 import pytest
 from django.core.files.storage import FileSystemStorage
+from django.db.backends.sqlite3.base import DatabaseWrapper
 
 from raftlog import checks
-from raftlog.operations.backup import empty
+from raftlog.apply.administration import administration_of
 from raftlog.operations.backup.store import BackupStore, piece_name
 from raftlog.snapshots.incoming import About, Incoming
 
@@ -70,7 +71,8 @@ def test_a_database_that_is_moved_aside_becomes_private(tmp_path):
     with no_umask():
         (tmp_path / "db").touch()
         (tmp_path / "db-wal").touch()
-    empty._move_file(tmp_path / "db", "now")
+    connection = DatabaseWrapper({"NAME": tmp_path / "db"})
+    administration_of(connection).move_aside(tmp_path / "raft", "now")
     assert {each.name: mode_of(each) for each in tmp_path.iterdir()} == {
         "db.before-now": 0o600,
         "db.before-now-wal": 0o600,
