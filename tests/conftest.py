@@ -7,7 +7,7 @@ import os
 import hypothesis
 import pytest
 
-from raftlog.client import contention, in_flight
+from raftlog.client import in_flight
 from raftlog.testing import pytest_plugin
 from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
@@ -63,9 +63,8 @@ def pytest_collection():
 
 @pytest.fixture(autouse=True)
 def _nothing_from_earlier_tests():
-    """The conflicts of one test must not make the next one lock rows, nor its requests make it confirm reads."""
+    """The requests of one test must not make the next one confirm reads."""
     in_flight._newest_at = -math.inf
-    contention._noted.clear()
 
 
 class FailuresAtOnce:

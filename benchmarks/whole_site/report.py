@@ -24,7 +24,7 @@ COLUMNS: Final = {
     "a": Column("p50_a", 1, "the median on the host of the leader or primary"),
     "b,c": Column("p50_bc", 1, "the median on the other hosts"),
     "again": Column("again", 3, "retries for each writing request"),
-    "lock": Column("lock", 3, "how often raftlog's write lock or row locks were taken, for each writing request"),
+    "lock": Column("lock", 3, "how often raftlog's write lock was taken, for each writing request"),
     "errors": Column("errors", 0, "failed requests, in all repeats"),
     "CPU top": Column("cpu_top", 1, "ms of CPU time for each request, of the busiest host's application and servers"),
     "CPU all": Column("cpu_all", 1, "the same for all three hosts"),

@@ -202,7 +202,7 @@ class BaseTransaction(ABC):
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
-            count_conflict(table for table, _ in apply_result.rows)
+            count_conflict(apply_result.tables)
             effects.note_conflict()
         return conflict(apply_result)
 

@@ -12,17 +12,24 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
-from raftlog.client.contention import Contention
 from raftlog.client.handling import is_retried, is_unavailable
 from raftlog.exceptions import NotProposed, ProposalError
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 
 ATTEMPTS: Final = 10
 
-# The arguments of ReplicatedStorage.save() -> each name that it has returned, and the last attempt that got it.
-SavedFiles = dict[object, dict[str, int]]
+
+@dataclass
+class History:
+    """What the attempts at one unit of work pass on to the next one."""
+
+    # The arguments of ReplicatedStorage.save() -> each name that it has returned, and the last attempt that got it.
+    saved_files: dict[object, dict[str, int]] = field(default_factory=dict)
+    # Which transaction of an attempt conflicted last, counted from 1.
+    conflicted_transaction: int | None = None
 
 
 class Restart(BaseException):
@@ -38,27 +45,19 @@ class Restart(BaseException):
 class Effects:
     """Wraps one attempt at some work. The functions below update the fields, which needs no lock."""
 
-    def __init__(
-        self,
-        attempt: int = 1,
-        saved: SavedFiles | None = None,
-        contention: Contention | None = None,
-        *,
-        can_restart: bool = True,
-    ) -> None:
+    def __init__(self, attempt: int = 1, history: History | None = None, *, can_restart: bool = True) -> None:
         self.outer: Effects | None = None  # the enclosing scope, if any, to which this one also reports
         self._can_restart = can_restart
         # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
         self.attempt = attempt  # counted from 1
         self.transactions = 0  # how many it has begun
-        self.contention = contention or Contention()  # shared by all attempts
+        self.history = history or History()
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
         self.has_conflicted = False
         # On SQLite, the model instances that got an auto-increment key (new_instances.py).
         self.inserted: list[Any] = []
-        self.saved = {} if saved is None else saved  # shared by all attempts
         # Whether a stored file may have been deleted or overwritten. This does not prevent a retry after a conflict.
         self.has_destroyed_file = False
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
@@ -86,8 +85,8 @@ class Effects:
     @property
     def retries_under_lock(self) -> bool:
         """Whether the newest transaction is the one that conflicted in the last attempt, and needs the write lock."""
-        is_the_same = self.contention.transaction in (None, self.transactions)
-        return self.can_retry and is_the_same and self.contention.needs_write_lock(self.attempt)
+        is_the_same = self.history.conflicted_transaction in (None, self.transactions)
+        return self.can_retry and self.attempt > 1 and is_the_same
 
 
 _effects: ContextVar[Effects | None] = ContextVar("raftlog_effects", default=None)
@@ -133,7 +132,8 @@ def note_conflict() -> None:
     """Record that a transaction conflicted."""
     effects = _effects.get()
     if effects is not None:
-        effects.has_conflicted, effects.contention.transaction = True, effects.transactions
+        effects.has_conflicted = True
+        effects.history.conflicted_transaction = effects.transactions
 
 
 def note_error(error: Exception) -> None:
@@ -154,14 +154,14 @@ def note_retry() -> None:
 def own_retries() -> Iterator[None]:
     """Wrap code that retries its conflicts itself. They count for the current work only if it finally raises one."""
     effects = _effects.get() or Effects()
-    before = effects.has_conflicted, effects.contention.transaction
+    before = effects.has_conflicted, effects.history.conflicted_transaction
     try:
         yield
     except TransactionConflict:
         before = True, effects.transactions
         raise
     finally:
-        effects.has_conflicted, effects.contention.transaction = before
+        effects.has_conflicted, effects.history.conflicted_transaction = before
 
 
 def note_failure(error: BaseException) -> None:

@@ -21,7 +21,6 @@ from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.exceptions.database import (
-    DatabaseLocked,
     DatabaseMissing,
     ReadNotConfirmed,
     TransactionNotProposed,
@@ -29,7 +28,7 @@ from raftlog.exceptions.database import (
     TransactionTooLarge,
 )
 from raftlog.raft.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
-from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.running import has_node_died
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
@@ -106,14 +105,6 @@ class NodeLog:
             return None
         with Wait(WaitEvent.LOCK):
             return self._write_locks.take(user, timeout, self.timeout, is_schema_lock=is_schema_lock)
-
-    def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
-        timeout = min(timeout, self.timeout)
-        try:
-            with Wait(WaitEvent.LOCK, *{table for (table, _), _ in rows}):
-                return self._write_locks.take(user, timeout, timeout, rows=rows)
-        except (DatabaseLocked, NotProposed):
-            return None
 
     @forks.using_node
     @_as_transaction_errors()

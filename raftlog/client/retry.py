@@ -22,8 +22,7 @@ from django.db.transaction import TransactionManagementError
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
-from raftlog.client.contention import Contention
-from raftlog.client.effects import Effects, Restart, SavedFiles
+from raftlog.client.effects import Effects, History, Restart
 from raftlog.client.handling import is_retried
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
@@ -82,34 +81,34 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
     @functools.wraps(function)
     def wrapper(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
         refuse_inside_atomic(function.__qualname__)
-        return run_with_retries(lambda: function(*args, **kwargs), Contention(function))
+        return run_with_retries(lambda: function(*args, **kwargs))
 
     return wrapper
 
 
-def run_with_retries(work: Callable[[], Result], contention: Contention) -> Result:
+def run_with_retries(work: Callable[[], Result]) -> Result:
     """Call `work` until an attempt meets no conflict, has had an irreversible effect, or is the last.
 
     A conflict counts even if the work catches it, and returns a result or raises another exception instead.
     """
-    saved: SavedFiles = {}
+    history = History()
 
     def run(attempt: int) -> Result:
         if attempt > 1:
             pause(attempt - 1)
-        with _attempt(attempt, saved, contention) as this, writes_watched(this):
+        with _attempt(attempt, history) as this, writes_watched(this):
             return work()
 
     return retry(run, lambda _, conflict: isinstance(conflict, _MustRetry))
 
 
-async def arun_with_retries(work: Callable[[], Awaitable[Result]], contention: Contention) -> Result:
+async def arun_with_retries(work: Callable[[], Awaitable[Result]]) -> Result:
     """Like run_with_retries(), for a coroutine function."""
-    saved: SavedFiles = {}
+    history = History()
     attempt = 1
     while True:
         try:
-            with _attempt(attempt, saved, contention) as this:
+            with _attempt(attempt, history) as this:
                 async with awrites_watched(this):
                     return await work()
         except _MustRetry:
@@ -119,9 +118,9 @@ async def arun_with_retries(work: Callable[[], Awaitable[Result]], contention: C
 
 
 @contextmanager
-def _attempt(number: int, saved: SavedFiles, contention: Contention) -> Iterator[Effects]:
+def _attempt(number: int, history: History) -> Iterator[Effects]:
     """Wrap one attempt. If it must be retried, _MustRetry replaces its result or its exception."""
-    with Effects(number, saved, contention) as this:
+    with Effects(number, history) as this:
         try:
             yield this
             if not this.must_retry:

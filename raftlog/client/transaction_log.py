@@ -9,7 +9,7 @@ from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.client.write_lock import HeldWriteLock
-from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest, RowName
+from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.server.lease_page import Lease
 
 
@@ -49,9 +49,6 @@ class TransactionLog(Protocol):
 
         Rule: cluster's write lock.
         """
-
-    def lock_rows(self, user: object, rows: tuple[tuple[RowName, bool], ...], timeout: float) -> HeldWriteLock | None:
-        """Like take_write_lock(), for a claim's rows. Returns None if they are not locked in time (rule: row locks)."""
 
     def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
@@ -118,11 +115,8 @@ class InlineLog:
     def require_space(self, log: int, database: int) -> None:
         """The database reports a full disk by itself."""
 
-    def take_write_lock(self, user: object, timeout: float, **kind: object) -> None:
+    def take_write_lock(self, user: object, timeout: float, *, is_schema_lock: bool) -> None:
         """The host's write lock is the only one."""
-
-    def lock_rows(self, user: object, rows: object, timeout: float) -> None:
-        """Likewise."""
 
     def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")

@@ -57,8 +57,7 @@ class Activity(msgspec.Struct):
     event: WaitEvent | None
     owner: str  # the process and its request
     seconds: float
-    # The tables whose rows are locked on SQLite (none for the write lock), or the PID of the session on PostgreSQL.
-    subjects: list[str] = []
+    session_pid: str = ""  # PostgreSQL: that of the session on the primary, if there is one
     reason: str = ""
     id: int = 0  # unique within the process
     is_over: bool = False
@@ -95,17 +94,18 @@ def owner(request: object = None) -> str:
 class Wait:
     """A context manager around one wait. A wait inside another one counts as part of that.
 
-    `event` and `subjects` are as in Activity. Another thread calls `holder`, which says who has the lock, if known.
-    `request` is that of this thread, if the caller already knows it.
+    `event` and `session_pid` are as in Activity. Another thread calls `holder`, which says who has the lock, if
+    known. `request` is that of this thread, if the caller already knows it.
     """
 
     def __init__(
-        self, event: WaitEvent | None, *subjects: str, holder: Callable[[], str] = str, request: object = None
+        self, event: WaitEvent | None, session_pid: str = "", *, holder: Callable[[], str] = str, request: object = None
     ) -> None:
         self.event, self.id = event, next(_ids)
         self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets it
         self.check: Callable[[], None] | None = None  # the reporter calls it every REPORT_INTERVAL
-        self._subjects, self._holder = subjects, holder
+        self._session_pid = session_pid
+        self._holder = holder
         self._request = request or in_flight.current_request()
         self._began_at = clock.monotonic()
 
@@ -137,7 +137,7 @@ class Wait:
 
     def as_activity(self, *, is_over: bool = False) -> Activity:
         event, reason = (self.cause or (self.event, "")) if is_over else (self.event, self._holder())
-        return Activity(event, owner(self._request), self.seconds, [*self._subjects], reason, self.id, is_over)
+        return Activity(event, owner(self._request), self.seconds, self._session_pid, reason, self.id, is_over)
 
 
 @contextmanager

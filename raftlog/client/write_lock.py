@@ -10,7 +10,7 @@ import os
 import threading
 import weakref
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -167,15 +167,16 @@ class ClusterWriteLocks:
         with self._lock:
             return next((each for each in self._held if each.claim.is_schema_lock and not each.is_released), None)
 
-    def take(self, user: object, timeout: float, leader_timeout: float, **kind: Any) -> HeldWriteLock:
-        """Take a lock for as long as `user` exists. `kind` goes into the claim. Raises DatabaseLocked, NotProposed."""
+    def take(self, user: object, timeout: float, leader_timeout: float, *, is_schema_lock: bool) -> HeldWriteLock:
+        """Take a lock for as long as `user` exists. Raises DatabaseLocked, NotProposed."""
         gives_up_at = clock.monotonic() + timeout
         if not self._asking.acquire(timeout=timeout):
             raise locked(f"{MAX_REQUESTS} threads of this process are waiting for the write lock", timeout)
         try:
             session = propose.lasting_session()
             sequence = session.reserve()
-            claim = WriteLockClaim(proposal_key(session.session_id, sequence), owner(), timeout, leader_timeout, **kind)
+            key = proposal_key(session.session_id, sequence)
+            claim = WriteLockClaim(key, owner(), timeout, leader_timeout, is_schema_lock)
             held = HeldWriteLock(session, sequence, claim)
             if claim.is_schema_lock:  # it must not keep other proposals unacknowledged
                 session.forget(sequence)
@@ -217,7 +218,7 @@ class ClusterWriteLocks:
             for write_lock, user in held:
                 if user() is None:
                     write_lock.release()
-                elif not write_lock.claim.rows:
+                else:
                     write_lock.renew()
 
 

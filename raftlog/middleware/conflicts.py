@@ -8,7 +8,6 @@ from __future__ import annotations
 from django.http import HttpRequest, HttpResponse
 
 from raftlog.client import effects
-from raftlog.client.contention import Contention
 from raftlog.client.handling import is_retried
 from raftlog.client.retry import arun_with_retries, run_with_retries
 from raftlog.middleware.recorded_request import RecordedRequest
@@ -32,7 +31,7 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
             recorded.rewind()
             return unless_placeholder(request, self.get_response(request))
 
-        response = run_with_retries(attempt, Contention((request.method, request.path)))
+        response = run_with_retries(attempt)
         response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]  # it may still read the body
         return response
 
@@ -45,7 +44,7 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
             recorded.rewind()
             return unless_placeholder(request, await self.get_response(request))
 
-        response = await arun_with_retries(attempt, Contention((request.method, request.path)))
+        response = await arun_with_retries(attempt)
         response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]
         return response
 

@@ -98,11 +98,10 @@ class ActivityMonitor(Component):
             activities.append(replace(each, event=event, reason=reason, seconds=now - each.began_at))
         with state.monitor:
             addresses = {node_id: server.address for node_id, server in state.raft.configuration.servers.items()}
-            for lock in state.coordinator.locks.requests.values():
-                if lock.index:
-                    seconds, tables = clock.monotonic() - lock.since, sorted({row[0] for row, _ in lock.claim.rows})
-                    owner, node_id = lock.claim.owner, lock.node_id
-                    activities.append(Activity(None, owner, seconds, tables, node_id=node_id, began_at=now - seconds))
+            if (lock := state.coordinator.locks.holder) is not None:
+                seconds = clock.monotonic() - lock.since
+                owner, node_id = lock.claim.owner, lock.node_id
+                activities.append(Activity(None, owner, seconds, node_id=node_id, began_at=now - seconds))
         return NodeActivity(self._delay()[1], activities, addresses)
 
     def _delay(self) -> tuple[WaitEvent | None, str]:
@@ -160,13 +159,13 @@ class ActivityMonitor(Component):
             holder = state.coordinator.claims.known_holder(clock.monotonic())
             peers = state.raft.configuration.servers.keys() - {self._node_id}
         # Long queues for the write lock are normal under load, and the leader names the holder to each node in them.
-        if holder and all(each.event is WaitEvent.LOCK and not each.subjects for each in waits):
+        if holder and all(each.event is WaitEvent.LOCK for each in waits):
             return [(WaitEvent.LOCK, holder)] * len(waits)
         others = ask_members(peers, lambda peer: self._ask(peer, REQUEST, {}, PEER_TIMEOUT))
         nodes = [self.describe({}), *others.values()]
         holders = [each for node in nodes for each in node.activities if not each.event]
         delay = delay or "; ".join(node.delay for node in nodes if node.delay)
-        blockers = self._blockers([pid for each in waits if each.event is WaitEvent.PRIMARY for pid in each.subjects])
+        blockers = self._blockers([each.session_pid for each in waits if each.session_pid])
         causes = []
         for wait in waits:
             assert wait.event is not None
@@ -202,14 +201,14 @@ def _holders_for(wait: Activity, holders: list[Activity], blockers: dict[str, li
         return f"{holder.owner} (node {holder.node_id}) has held {what} for {holder.seconds:.1f} s"
 
     if wait.event is WaitEvent.PRIMARY:
-        known = {pid: described(each, "its transaction's locks") for each in holders for pid in each.subjects}
+        known = {each.session_pid: described(each, "its transaction's locks") for each in holders if each.session_pid}
         known["0"] = COMMITTING  # a prepared transaction has no session
-        pids = [pid for own in wait.subjects for pid in blockers.get(own, ())]
+        pids = blockers.get(wait.session_pid, [])
         return [known.get(pid, f"the session with PID {pid} on the primary holds the lock") for pid in pids]
     return [
-        described(each, f"rows of {', '.join(each.subjects)}" if each.subjects else "the write lock")
+        described(each, "the write lock")
         for each in holders
         if wait.event in (WaitEvent.LOCK, WaitEvent.COMMIT) and each.seconds >= SLOW
-        if not each.subjects or set(each.subjects) & set(wait.subjects)
+        if not each.session_pid
         if wait.event is WaitEvent.LOCK or each.owner != wait.owner
     ]

@@ -105,7 +105,7 @@ class ReplicatedStorage(FileSystemStorage):
         work = effects.current()
         if work is None:
             return super().save(name, content, max_length)
-        saved = work.saved.setdefault((self.location, name or content.name, max_length), {})
+        saved = work.history.saved_files.setdefault((self.location, name or content.name, max_length), {})
         earlier = (each for each, attempt in saved.items() if attempt < work.attempt and self._holds(each, content))
         stored = next(earlier, None) or super().save(name, content, max_length)
         saved[stored] = work.attempt

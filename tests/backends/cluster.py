@@ -47,9 +47,6 @@ class Host:
     def take_write_lock(self, user, timeout, *, is_schema_lock):
         """Locks nothing, because these tests are about conflicts."""
 
-    def lock_rows(self, user, rows, timeout):
-        """Likewise."""
-
     @property
     def holds_locks(self) -> bool:
         """Applying here would wait for the transaction that is open."""

@@ -49,7 +49,7 @@ def test_databases_work_while_they_are_attacked():
     kinds = ("transactions", "commands", "schema changes")
     events = ("power failures", "kills", "applications killed", "fault: stop-application", "fault: depose-leader")
     events += ("claims held", "renewals held", "renewals lost", "entries of undisturbed holders")
-    events += ("keys allocated", "row locks held", "fast inserts", "reads past entries without rows")
+    events += ("keys allocated", "fast inserts", "reads past entries without rows")
     events += ("queries by lease on a host that is behind",)
     happened = {*(f"transactions {ending}" for ending in endings), *(f"proposed: {kind}" for kind in kinds), *events}
     missing = happened | {"commands applied", "commands integrity"}

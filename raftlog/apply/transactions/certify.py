@@ -16,14 +16,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.apply.transactions.row_ids import ids_of, is_packed
-from raftlog.apply.transactions.table_schema import MANY_VALUES
 from raftlog.apply.transactions.versions import BaseVersions
 from raftlog.apply.transactions.write_set import KeyOrigin
-from raftlog.raft.coordinator.messages import RowName
 from raftlog.utils.redaction import error_without_values
-
-MAX_NAMED: Final = 64  # rows that a conflict names. Where more were read, it names their table instead
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -45,7 +40,7 @@ class ApplyResult(NamedTuple):
     kind: ApplyStatus
     reason: str = ""
     first_key: int = 0
-    rows: tuple[RowName, ...] = ()  # those that a conflict was about, if it is known (rule: row locks)
+    tables: tuple[str, ...] = ()  # those that a conflict was about, if they are known. The metrics count them
 
 
 class ResultOnPrimary(ApplyResult):
@@ -58,7 +53,7 @@ _apply_result_decoder = msgspec.msgpack.Decoder(ApplyResult)
 
 def encode_apply_result(apply_result: ApplyResult) -> bytes:
     """Encode the result for the client session, which stores it in case the entry is repeated."""
-    return _encode(apply_result if apply_result.rows else apply_result[:3])
+    return _encode(apply_result if apply_result.tables else apply_result[:3])
 
 
 def decode_apply_result(result: bytes) -> ApplyResult:
@@ -103,12 +98,12 @@ def check_unchanged_since(
     read_tables, by_table = list(read_tables), _by_table(rows)
     changed = versions.may_have_changed({*read_tables, *by_table}, base)
     reason = ""
-    named: list[RowName] = []
+    conflicting: set[str] = set()
     for name in filter(changed.__contains__, read_tables):
         found = versions.table(name)
         if max(found.changed, found.schema_changed) > base:
             reason = reason or f"table {name}, which it read, changed after entry {base}"
-            named.append((name, None))
+            conflicting.add(name)
     for name in written if versions.positions().last_schema > base else ():
         if versions.table(name).schema_changed > base:
             reason = reason or f"the schema of table {name} changed after entry {base}"
@@ -116,19 +111,11 @@ def check_unchanged_since(
         if name in changed and (newest := versions.newest_row(name, keys, base)) > base:
             what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
             reason = reason or f"{what} table {name} changed after entry {base}"
-            named += _changed_rows(versions, base, name, keys)
+            conflicting.add(name)
     if reason:
         refused = Refused(ApplyStatus.CONFLICT, reason)
-        refused.apply_result = refused.apply_result._replace(rows=tuple(named[:MAX_NAMED]))
+        refused.apply_result = refused.apply_result._replace(tables=tuple(sorted(conflicting)))
         raise refused
-
-
-def _changed_rows(versions: BaseVersions, base: int, name: str, keys: list[tuple[Any, ...]]) -> list[RowName]:
-    """MANY_VALUES is left out, because every query by a lookup would then lock it."""
-    if len(keys) > MAX_NAMED or any(map(is_packed, keys)):
-        return [(name, None)]
-    changed = [key for key in keys if key != MANY_VALUES and versions.newest_row(name, [key], base) > base]
-    return [(name, each) for each in sorted(ids_of(changed))]
 
 
 def check_keys_in_order(versions: BaseVersions, origin: KeyOrigin, counter: Callable[[str], int]) -> None:

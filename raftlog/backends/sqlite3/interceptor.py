@@ -119,8 +119,6 @@ class StatementInterceptor(ABC):
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
         with transaction.lock:
-            if rows:
-                transaction.row_locks.before(info, rows[0])
             transaction.before_statement(info)
             if info.kind is StatementKind.WRITE:
                 self._write(cursor, rows, info, is_many=True)
@@ -194,7 +192,6 @@ class ProposingInterceptor(StatementInterceptor):
 
     def _execute(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         transaction, kind = self.transaction, info.kind
-        transaction.row_locks.before(info, parameters)
         # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
         needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
         if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:

@@ -47,7 +47,6 @@ from raftlog.backends.sqlite3.file import DatabaseFile
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.locks.pause import Pausing
-from raftlog.backends.sqlite3.locks.row_locks import RowLocks
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 from raftlog.backends.sqlite3.schema import modules
 from raftlog.backends.sqlite3.schema.altering import Altering
@@ -57,7 +56,6 @@ from raftlog.backends.sqlite3.sql.read_tables import ReadTables
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects, freshness
-from raftlog.client.contention import ROW_ATTEMPTS
 from raftlog.client.node_log import NodeLog
 from raftlog.client.rejections import retry_error
 from raftlog.client.retry import retry
@@ -114,7 +112,6 @@ class Transaction(BaseTransaction):
         self.file = file
         self.write_lock = write_lock
         self.pausing = Pausing(self)
-        self.row_locks = RowLocks(self)
         self.lock = ConnectionLock(self.pausing.raise_if_interrupted)
         self.authorizer = Authorizer(self.lock, connection.callbacks)
         self.capture = Capture(connection)
@@ -175,7 +172,6 @@ class Transaction(BaseTransaction):
                 self.read_set.is_recording = not self._is_sole_writer
                 self.start_writing()
             elif work is not None and work.retries_under_lock:
-                self.row_locks.take(work.contention)  # or it would make the holders of these rows conflict in turn
                 # Another conflict would waste the retry. SQLite itself would not wait yet.
                 with suppress(DatabaseLocked):
                     self._wait(self.cluster.take)
@@ -186,7 +182,7 @@ class Transaction(BaseTransaction):
     def _is_fresh_anyway(self) -> bool:
         if (held := self.cluster.held) is not None:
             return held.is_fresh and not held.loss
-        return self.row_locks.confirms_statement and self.state is State.BEGUN
+        return False
 
     def _wait_for_confirmation(self) -> None:
         self.lock.outside(freshness.wait, self.log)
@@ -383,12 +379,10 @@ class Transaction(BaseTransaction):
         try:
             check_unchanged_since(self.applier.versions, base, sorted(reads.tables), rows, tables)
         except Refused as refused:
-            count_conflict(table for table, _ in refused.apply_result.rows)
-            self.row_locks.conflicted(refused.apply_result.rows)
+            count_conflict(refused.apply_result.tables)
             raise
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
-        self.row_locks.conflicted(apply_result.rows)
         error = super()._refused(apply_result)
         is_conflict = apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED)
         return lost(apply_result.reason) if is_conflict and self.cluster.rules_out_conflicts else error
@@ -413,9 +407,7 @@ class Transaction(BaseTransaction):
         self.state, self._has_proposed = State.BEGUN, False
         is_optimistic = False
         try:
-            if (contention := self.row_locks.statement) is not None:
-                self.row_locks.take(contention)
-            self.start_writing(attempt if contention is None or contention.needs_write_lock(attempt) else 1)
+            self.start_writing(attempt)
             is_optimistic = not self.cluster.is_requested
             run()
             self.commit(is_alone=True)
@@ -424,7 +416,7 @@ class Transaction(BaseTransaction):
             if not is_optimistic or self._has_proposed or not isinstance(error, (sqlite3.Error, IntegrityError)):
                 raise
         if is_optimistic and not self._has_proposed:
-            self._run_alone(run, attempt + ROW_ATTEMPTS)
+            self._run_alone(run, attempt + 1)
 
     # Schema changes
 
@@ -630,7 +622,7 @@ class Transaction(BaseTransaction):
         self._has_proposed = True
         if not self.log.is_inline:
             self.write_lock.release()
-            held = self.cluster.held or self.row_locks.held
+            held = self.cluster.held
             return self.lock.outside(self.log.commit, write_set, body, self.applier, held)
         with self.internal(), self.capture.sink.muting():
             if write_set.is_schema:
@@ -673,7 +665,6 @@ class Transaction(BaseTransaction):
         self.additions.tables.clear()
         self.read_set = ReadSet(self.capture.schema, self.cursor, self.authorizer)
         self.cluster.release()
-        self.row_locks.release()
 
     def prepare_for_reuse(self) -> None:
         """Prepare the connection for reuse by any thread after Django has closed it (see idle_pool.py)."""

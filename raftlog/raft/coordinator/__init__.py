@@ -1,6 +1,6 @@
-"""What the leader does between clients: it confirms reads, allocates primary keys and grants locks.
+"""What the leader does between clients: it confirms reads, allocates primary keys and grants the write lock.
 
-Both engines use read indexes. Only SQLite uses the keys and locks, because PostgreSQL's transactions run on the
+Both engines use read indexes. Only SQLite uses the keys and the lock, because PostgreSQL's transactions run on the
 leader's server, which has sequences and a lock manager of its own.
 
 Guarantees
@@ -10,8 +10,7 @@ Guarantees
 - One leader never allocates the same key twice for one counter (rule: keys in order).
 - While a claim holds the write lock, no other entry that changes rows enters the log. Its holder begins only when its
   host has applied all earlier rows (rule: cluster's write lock).
-- Locks are granted in the order in which they were claimed. A claim gets all its rows at once, so claims never deadlock
-  (rule: row locks).
+- The write lock is granted in the order in which it was claimed.
 - Nothing here is stored. Every entry is certified when it is applied, so a lost lock or key can cause a conflict but
   never a wrong result.
 

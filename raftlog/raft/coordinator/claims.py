@@ -1,9 +1,8 @@
-"""A node's claims to locks, on behalf of its callers. The leader's side is in lock_table.py.
+"""A node's claims to the write lock, on behalf of its callers. The leader's side is in lock_table.py.
 
 A caller has the lock once it is granted *and* this node has applied the rows that were in the leader's log at that
 time. The caller then renews it. A renewal also resumes a lock that has lapsed, if nobody else has used the lock since.
 A node that cannot apply those rows in time gives the lock back, and lists no claims until it has caught up.
-Claims to row locks take the same way, but are answered only when they are granted, and never renewed.
 
 A claim that is behind another one of the same node cannot be granted before that one has ended. It is therefore sent
 with that one's proposal or release, instead of in a message of its own.
@@ -67,7 +66,7 @@ class _Claimed:
 
 def _is_queued(claim: WriteLockClaim) -> bool:
     """Whether its caller waits for the write lock."""
-    return not (claim.granted_at or claim.rows)
+    return not claim.granted_at
 
 
 class Claims:
@@ -190,7 +189,7 @@ class Claims:
                     claimed.usable_by = now + USABLE_WITHIN
                 claimed.index, claimed.blocker, claimed.is_fresh = index, "", response.is_fresh
                 claimed.confirmed_at = max(claimed.confirmed_at, response.sent_at)
-            elif response.sent_at < claimed.since or claimed.claim.rows:
+            elif response.sent_at < claimed.since:
                 continue
             elif claimed.claim.granted_at:
                 claimed.is_lost, claimed.blocker = True, "" if index else response.holder
@@ -204,7 +203,7 @@ class Claims:
         ready: Callbacks = []
         for key, claimed in list(self.open.items()):
             if not claimed.waiting:
-                if claimed.deadline <= now and not claimed.claim.rows and claimed.is_busy():
+                if claimed.deadline <= now and claimed.is_busy():
                     claimed.deadline = now + LEASE
                 if claimed.deadline <= now or claimed.is_lost:
                     self.release(key)

@@ -105,10 +105,7 @@ class Coordinator:
         self._requests[sender] = request
         self._sequences.update(sender, request.allocations)
         self.locks.update(sender, request.claims, self._is_intact, now)
-        # A claim to rows needs a response only until its node has heard of the grant.
-        granted = self.locks.granted_to(sender)
-        is_owed = any(not each.rows or (each.key in granted and not each.granted_at) for each in request.claims)
-        if (is_owed and request.needs_response) or request.allocations:
+        if (request.claims and request.needs_response) or request.allocations:
             self._owed_response.add(sender)
 
     def _is_intact(self, claim: WriteLockClaim) -> bool:
@@ -117,9 +114,9 @@ class Coordinator:
         return claim.is_schema_lock or changes_no_rows(log, claim.granted_at, log.last_index)
 
     def respond(self, now: float) -> tuple[list[CoordinatorResponse], Callbacks]:
-        """Grant the locks that are free. Returns the responses to other nodes, and the answers to local callers."""
+        """Grant the lock if it is free. Returns the responses to other nodes, and the answers to local callers."""
         raft = self._raft
-        for granted in self.locks.grant(raft.log.last_index, now):
+        if (granted := self.locks.grant(raft.log.last_index, now)) is not None:
             self._owed_response.add(granted.node_id)
             raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that
         responses = {

@@ -1,13 +1,8 @@
-"""The leader's table of locks, on the whole database and on rows (rules: cluster's write lock, row locks).
+"""The leader's table of claims to the cluster's write lock (rule: cluster's write lock).
 
-A lock ends when its holder's entry is appended, or when its node stops listing the claim. The two kinds do not exclude
-each other, and differ in what they promise:
-
-- The write lock holds back other entries that change rows, so that none enters the log between the state that the
-  holder has seen and the holder's own entry. It has no time limit. A new leader waits briefly for a request from each
-  node, so that a holder keeps its lock.
-- Row locks only put optimistic transactions in order, and hold back no entry. They are neither renewed nor handed to
-  the next leader, because losing one costs no more than a retry.
+The lock holds back other entries that change rows, so that none enters the log between the state that the holder has
+seen and the holder's own entry. It has no time limit, and ends when that entry is appended or the holder's node stops
+listing the claim. A new leader waits briefly for a request from each node, so that a holder keeps its lock.
 """
 
 from __future__ import annotations
@@ -19,11 +14,10 @@ from math import inf
 from typing import Final, NamedTuple
 
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.coordinator.messages import RowName, WriteLockClaim
+from raftlog.raft.coordinator.messages import WriteLockClaim
 from raftlog.raft.coordinator.visibility import CHANGE_ROWS
 
 LEASE: Final = 3.0  # seconds that a claim lasts without being listed again
-ROW_LOCK_LIMIT: Final = 1.0  # seconds after which row locks end, because their holder may have been stopped
 RECONNECT_WITHIN: Final = 0.5  # the same, for a holder whose node has disconnected
 HOLD_LIMIT: Final = 0.5  # seconds after which an entry that is held back is refused, so that its caller can queue
 ENDED: Final = 64  # keys that are remembered after their entry has ended the lock
@@ -31,7 +25,6 @@ MAX_HELD: Final = 4_096  # payloads held back
 MAX_HELD_BYTES: Final = 64 << 20
 
 _SESSION: Final = slice(KEY.start, KEY.start + 16)
-_DATABASE: Final[RowName] = ("", None)  # what the write lock locks
 
 
 @dataclass(slots=True)
@@ -65,7 +58,7 @@ class HeldBack(NamedTuple):
 
 
 class LockTable:
-    """The claims that hold a lock or wait for one, and the payloads that the write lock holds back."""
+    """The claims that hold the lock or wait for it, and the payloads that the lock holds back."""
 
     def __init__(self) -> None:
         self.requests: dict[bytes, LockRequest] = {}  # by key, in the order of `made_at`
@@ -94,7 +87,7 @@ class LockTable:
     @property
     def waiting(self) -> list[LockRequest]:
         """Those that wait for the write lock, in order."""
-        return [each for each in self.requests.values() if not (each.index or each.claim.rows)]
+        return [each for each in self.requests.values() if not each.index]
 
     def start_over(self, awaited: Iterable[str] = (), until: float = inf) -> None:
         """Reset after a leadership change. Nodes resend their claims and the entries that were held back."""
@@ -116,11 +109,10 @@ class LockTable:
         self._remove(lambda each: each.node_id == node_id and each.claim.key not in listed)
         for key, claim in listed.items():
             if (request := self.requests.get(key)) is not None:
-                if not (request.index and claim.rows):
-                    request.expires_at = now + LEASE
+                request.expires_at = now + LEASE
             elif not claim.granted_at:
                 self._enqueue(LockRequest(claim, node_id, now - claim.waited, now + LEASE))
-            elif not claim.rows and self.holder is None and self._last_key in (b"", key) and is_intact(claim):
+            elif self.holder is None and self._last_key in (b"", key) and is_intact(claim):
                 # The write lock has lapsed or the leader has changed, but nobody has used the lock since.
                 self.holder = self.requests[key] = LockRequest(claim, node_id, now, now + LEASE, claim.granted_at)
                 self._last_key = key
@@ -144,25 +136,16 @@ class LockTable:
             if request is self.holder:
                 self.holder = None
 
-    def grant(self, last_index: int, now: float) -> list[LockRequest]:
-        """Grant, at the log's `last_index`, each claim that conflicts with no earlier one. Returns those."""
-        granted = []
-        # What earlier claims lock -> whether one of them is exclusive.
-        taken: dict[RowName, bool] = {_DATABASE: True} if self.is_closed else {}
-        for key, request in self.requests.items():
+    def grant(self, last_index: int, now: float) -> LockRequest | None:
+        """If the lock is free, grant it to the oldest claim at the log's `last_index`, and return that claim."""
+        for request in self.requests.values():
             request.queued_index = min(request.queued_index, last_index)
-            is_free = True
-            for row, is_exclusive in request.claim.rows or [(_DATABASE, True)]:
-                is_free &= row not in taken or not (is_exclusive or taken[row])
-                taken[row] = is_exclusive or taken.get(row, False)
-            if is_free and not request.index:
-                request.since, request.index = now, last_index
-                granted.append(request)
-                if request.claim.rows:
-                    request.expires_at = now + ROW_LOCK_LIMIT
-                else:
-                    self.holder, self._last_key = request, key
-        return granted
+        if self.is_closed or not self.requests:
+            return None
+        oldest = next(iter(self.requests.values()))
+        oldest.since, oldest.index = now, last_index
+        self.holder, self._last_key = oldest, oldest.claim.key
+        return oldest
 
     def granted_to(self, node_id: str) -> dict[bytes, int]:
         """Return the key of each of the node's claims that holds its lock, and the index at which it was granted."""

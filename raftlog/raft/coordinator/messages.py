@@ -12,9 +12,6 @@ from raftlog.raft.consensus.messages import Message
 # The callbacks that a method leaves to its caller: each is a function, followed by its arguments.
 Callbacks = list[tuple[Any, ...]]
 
-# A table and the ID of one of its rows or lookup values (row_ids.py), or None for a query that depends on all rows.
-RowName = tuple[str, int | None]
-
 
 class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
     """A caller's request for the cluster's write lock, or its renewal."""
@@ -30,8 +27,6 @@ class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
     is_schema_lock: bool = False
     # The index at which the lock was granted, or 0 until then.
     granted_at: int = 0
-    # The rows to lock instead of the whole database, and whether each is locked exclusively (rule: row locks).
-    rows: tuple[tuple[RowName, bool], ...] = ()
     # Seconds that it has waited for the write lock when its node sends it, which give it its place in the queue.
     waited: float = 0.0
 

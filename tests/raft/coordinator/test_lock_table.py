@@ -28,7 +28,7 @@ def holder_of(table):
 def held(**kind):
     table = LockTable()
     report(table, "b", claim(MINE, **kind))
-    assert table.grant(7, 0.0)[0].index == 7
+    assert table.grant(7, 0.0).index == 7
     return table
 
 
@@ -37,11 +37,11 @@ def test_the_lock_is_granted_in_the_order_of_the_first_reports():
     report(table, "c", claim(OTHERS, 1))
     report(table, "b", claim(MINE), claim(MINE, 2))
     report(table, "c", claim(OTHERS, 2), claim(OTHERS, 1))
-    assert table.grant(8, 0.0) == []
+    assert table.grant(8, 0.0) is None
     order = []
     for entry in (payload(MINE), payload(OTHERS, 1), payload(MINE, 2)):
         table.appended([entry])
-        order.append(table.grant(8, 0.0)[0].claim)
+        order.append(table.grant(8, 0.0).claim)
     assert order == [claim(OTHERS, 1), claim(MINE, 2), claim(OTHERS, 2)]
 
 
@@ -65,7 +65,7 @@ def test_a_lock_lasts_as_long_as_it_is_reported_however_long_others_wait():
         report(table, "b", claim(MINE, granted_at=7), now=now)
         report(table, "c", claim(OTHERS), now=now)
         table.expire(now)
-        assert table.grant(7, now) == []
+        assert table.grant(7, now) is None
     assert table.holder.describe(3599) == "program m (node b) has held the write lock for 3599.0 s"
 
 
@@ -123,7 +123,7 @@ def test_a_new_leader_waits_for_every_report_so_that_the_holder_keeps_its_lock(s
     table = LockTable()
     table.start_over(["b", "c"], 0.25)
     report(table, "c", claim(OTHERS))
-    assert table.grant(8, 0.1) == []
+    assert table.grant(8, 0.1) is None
     assert table.holds_back(payload(OTHERS, 2))
     assert table.deadline == 0.25
     if silent:
@@ -160,17 +160,17 @@ def test_a_claim_that_is_sent_late_keeps_its_place():
     report(table, "c", claim(OTHERS, 1), now=1.0)
     report(table, "c", claim(OTHERS, 1), claim(OTHERS, 2), now=2.0)
     report(table, "b", claim(MINE), claim(MINE, 2, waited=1.0), now=2.5)
-    assert table.grant(8, 2.5) == []
+    assert table.grant(8, 2.5) is None
     assert [each.claim.key for each in table.waiting] == [
         claim(*each).key for each in ((OTHERS, 1), (MINE, 2), (OTHERS, 2))
     ]
 
 
-def test_the_locks_of_a_node_that_has_died_pass_on_within_a_second():
-    table, rows = held(), ((("book", 1), True),)
-    report(table, "b", claim(MINE), claim(MINE, 2), claim(MINE, 3, rows=rows))
-    report(table, "c", claim(OTHERS, 1), claim(OTHERS, 2, rows=rows))
+def test_the_lock_of_a_node_that_has_died_passes_on_within_a_second():
+    table = held()
+    report(table, "b", claim(MINE), claim(MINE, 2))
+    report(table, "c", claim(OTHERS, 1))
     table.grant(7, 0.0)
     table.node_lost("b", 0.0)
     table.expire(0.75)  # the rest of the second is for the next holder's commit
-    assert [each.node_id for each in table.grant(7, 0.75)] == ["c", "c"]
+    assert table.grant(7, 0.75).node_id == "c"

@@ -236,8 +236,8 @@ def test_a_claim_behind_another_one_of_its_node_is_sent_with_the_next_proposal_a
 
 @pytest.mark.parametrize(
     "urgent",
-    [claim(MINE, 2, timeout=0.1), claim(MINE, 2, rows=((("book", 1), True),)), claim(MINE, 2, granted_at=7)],
-    ids=["short timeout", "rows", "renewal"],
+    [claim(MINE, 2, timeout=0.1), claim(MINE, 2, granted_at=7)],
+    ids=["short timeout", "renewal"],
 )
 def test_other_claims_are_sent_at_once(queued, urgent):
     queued.claims.claim(urgent, print, bool, 0.1)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from django.db import connections
 
-from raftlog.client.contention import Contention
 from raftlog.client.effects import Effects
 from raftlog.client.propose import EntryProposal
 from raftlog.commands import codec
@@ -47,7 +46,6 @@ class SqlClient:
         # The program or command that runs, or the last one.
         self.attempt = Attempt(name)
         self.plain = "plain"  # the last known name of the table without a key
-        self._contention = Contention()  # that of the last optimistic program
         self.is_retired = False
         self.process = Process(self)
 
@@ -120,12 +118,8 @@ class SqlClient:
         # The last two take the cluster's write lock.
         if rng.random() < self.workload.profile.write_lock_share:
             around: AbstractContextManager[Any] = Effects(2) if rng.random() < 0.5 else nullcontext()
-        elif self._contention.rows and self.attempt.ending is Ending.CONFLICT:
-            # As a retry, which begins by locking rows. A third attempt then takes the write lock too.
-            around = Effects(rng.choice((2, 2, 3)), contention=self._contention)
         else:
-            self._contention = Contention()
-            around = Effects(1, contention=self._contention)
+            around = Effects(1)
         with around:
             self._run_program(Program(self, rng))
         self.simulation.trace("transaction", self.attempt.who, self.attempt.ending.value, len(self.attempt.calls))

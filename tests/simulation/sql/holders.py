@@ -12,8 +12,6 @@ A *foreign* entry is a transaction, schema change or command other than the hold
 4. Once a process has been refused a renewal, no later renewal is answered HELD, and no later statement of the
    transaction succeeds (program.py). A node that runs answers every renewal (node_connection.py).
 
-Row locks exclude no entry and can be lost unnoticed, so only 2 applies to them.
-
 A holder is *disturbed* if its process is stopped or killed, or if anything happens to the cluster: a new term or a
 leader that steps down, a clock that jumps, or a crash, pause, slow disk or lost connection on its node or the leader.
 So is one that is cut off, which means that its node's reports or their answers are overtaken or missing for SILENCE.
@@ -181,8 +179,7 @@ class Holders:
             is_first = not attempt.entries and attempt.allocated_at == inf
             hold = _Hold(claim, process, node, self._simulation.now, self._circumstances(node), is_first)
             self._holds[claim.key] = hold
-            if not claim.rows:
-                self._open.append(hold)
+            self._open.append(hold)
 
     def released(self, key: bytes) -> None:
         self._check_holders()
@@ -193,13 +190,11 @@ class Holders:
         """Check a node's answer. `was_lost`: its process knew of a refused renewal when it asked."""
         self._check_holders()
         hold, is_held = self._holds[claim.key], answer.status is ClaimStatus.HELD
-        kind = "row locks" if claim.rows else "renewals" if claim.granted_at else "claims"
+        kind = "renewals" if claim.granted_at else "claims"
         self._simulation.count(f"{kind} {answer.status.name.lower()}")
         if is_held and not claim.granted_at:
             hold.granted_at = answer.index
             self._check_grant(hold)
-        if claim.rows:
-            return
         if is_held and was_lost:
             raise Violation("a lost lock is reported", f"{hold}, was renewed after its loss")
         if is_held:

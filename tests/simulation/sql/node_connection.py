@@ -48,7 +48,6 @@ class NodeConnection:
         self._node, self._simulation = client.node, client.simulation
         self._unanswered: list[_Call] = []
         self._claimed = b""  # the key of the lock that the process holds or waits for, if any
-        self._claimed_rows = b""  # likewise, for row locks
         # How the node has refused to renew that lock, once the process knows. Otherwise "".
         self.loss = ""
         # The page of the node's process that answered last. A real client drops it once it notices that process's end.
@@ -105,9 +104,7 @@ class NodeConnection:
         return keys
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
-        if claim.rows:
-            self._claimed_rows = claim.key
-        elif not claim.granted_at:
+        if not claim.granted_at:
             self._claimed, self.loss = claim.key, ""
         holders, was_lost = self._client.workload.holders, bool(self.loss) and claim.key == self._claimed
         asked_at, answers = self._simulation.now, []
@@ -142,8 +139,6 @@ class NodeConnection:
     def _forget_claim(self, key: bytes) -> None:
         if key == self._claimed:
             self._claimed, self.loss = b"", ""
-        elif key == self._claimed_rows:
-            self._claimed_rows = b""
 
     # Calls
 
@@ -200,7 +195,7 @@ class NodeConnection:
                 self._simulation.after(0.0, partial(self._send, call))
 
     def close(self) -> None:
-        """The process has ended, so the node releases its locks."""
+        """The process has ended, so the node releases its lock."""
         self._unanswered.clear()
-        for key in filter(None, (self._claimed, self._claimed_rows)):
-            self.release_write_lock(key)
+        if self._claimed:
+            self.release_write_lock(self._claimed)

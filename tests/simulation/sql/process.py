@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import random
 import uuid
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from math import inf
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from raftlog.client import contention, propose, read_rounds, session
+from raftlog.client import propose, read_rounds, session
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.utils import clock
@@ -47,7 +47,6 @@ class Process:
         self.leased_rounds = read_rounds.LeasedRounds(self.rounds)
         self.write_locks: ClusterWriteLocks = _WriteLocks(self)
         self._session: session.ClientSession | None = None
-        self._noted: dict[Hashable, float] = {}
         # Each parked thread -> what it waits for, and until which virtual time.
         self._parked: dict[Worker, tuple[Callable[[], object], float]] = {}
         self._alarm_at = inf
@@ -88,14 +87,14 @@ class Process:
     @contextmanager
     def _switched_in(self) -> Iterator[None]:
         shared = propose._process
-        before = shared.factory, shared.session, contention._noted
+        before = shared.factory, shared.session
         shared.factory, shared.session = lambda: self.connection, self._session
-        Process.running, contention._noted = self, self._noted
+        Process.running = self
         try:
             yield
         finally:
             Process.running, self._session = None, shared.session
-            shared.factory, shared.session, contention._noted = before
+            shared.factory, shared.session = before
 
     def wait_until(self, condition: Callable[[], object], seconds: float) -> bool:
         """Park the calling thread for at most `seconds` of its host's clock. Returns whether the condition holds."""
@@ -141,7 +140,7 @@ class _WriteLocks(ClusterWriteLocks):
 
     @property
     def is_holding(self) -> bool:
-        return not all(each.is_released or each.claim.rows for each in self._held)
+        return not all(each.is_released for each in self._held)
 
     def _keep(self, held: HeldWriteLock, user: object) -> None:
         if self._renewer is None:

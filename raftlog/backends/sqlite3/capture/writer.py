@@ -71,8 +71,7 @@ class Writer:
                     transaction.read_set.add(info, parameters)
 
         if is_alone:
-            with transaction.row_locks.alone(info, runs):
-                self._run_alone(run, runs[0] if runs else ())
+            self._run_alone(run, runs[0] if runs else ())
             return
         if transaction.state is not State.WRITING:
             transaction.start_writing()

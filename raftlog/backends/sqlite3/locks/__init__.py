@@ -1,4 +1,4 @@
-"""The locks on a connection, on this host's database, on the cluster's and on rows.
+"""The locks on a connection, on this host's database and on the cluster's.
 
 A transaction that holds its host's write lock for too long is paused (pause.py).
 """

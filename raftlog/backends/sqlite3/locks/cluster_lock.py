@@ -2,7 +2,7 @@
 
 A transaction runs *optimistically*, without the lock, only if raftlog would retry it after a conflict: a single
 statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
-does a retry, unless row locks can prevent its conflict (client/contention.py).
+does a retry.
 
 The lock stands for SQLite's own, and is taken at the same moments. The exception is the transaction that conflicted,
 whose retry takes it before it reads. A schema change holds it across any number of transactions. This is called the
@@ -60,7 +60,7 @@ class TransactionWriteLock:
             attempt: The attempt number of an autocommit statement, which the backend retries; otherwise 0.
         """
         work = effects.current()
-        is_wanted = work.contention.needs_write_lock(work.attempt) if work and work.can_retry else not attempt
+        is_wanted = work.attempt > 1 if work and work.can_retry else not attempt
         if is_wanted or attempt > 1:
             self.take()
 
