@@ -6,8 +6,8 @@ servers are not installed is skipped.
 
 systems:
   postgresql, galera, sqlite (the stock backend, with all applications on one host), raftlog-sqlite, raftlog-pg
-  Append -retry to add the retry middleware (without it, SQLite has transaction_mode IMMEDIATE), -snapshot for
-  snapshot isolation, -noleases to turn read leases off, and @DIRECTORY to use another checkout of raftlog.
+  Append -retry to add the retry middleware (without it, SQLite has transaction_mode IMMEDIATE), -noleases to turn
+  read leases off, and @DIRECTORY to use another checkout of raftlog.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ from raftlog.testing.processes import free_ports
 HOSTS: Final = "abc"
 ROOT: Final = Path(__file__).resolve().parents[2]
 GALERA: Final = Path("/usr/lib/galera/libgalera_smm.so")
-RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "snapshot", "retry", "noleases"}
+RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "retry", "noleases"}
 
 
 def _as_user(user: str, command: list[Any]) -> list[Any]:
@@ -231,7 +231,7 @@ class Raftlog(WithPostgreSQL):
         return {"database": self.database(host), "raftlog": raftlog, "middleware": middleware}
 
     def database(self, host: str) -> dict[str, Any]:
-        options: dict[str, Any] = {"isolation": "snapshot"} if "snapshot" in self.words else {}
+        options: dict[str, Any] = {}
         if "pg" in self.words:
             return {"ENGINE": "raftlog.backends.postgresql", **self.local(host)}
         if "retry" not in self.words:  # as docs/howto/transactions.md advises

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
@@ -20,8 +20,6 @@ from raftlog.conf.aliases import is_second_alias
 from raftlog.exceptions.database import NotReplicable
 from raftlog.utils import forks, staleness
 
-ISOLATION_LEVELS: Final = ("serializable", "snapshot")
-
 
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
@@ -35,17 +33,6 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
             for base in cls.__mro__[1:]:
                 if issubclass(base, ReplicatedWrapper) and name in vars(base):
                     setattr(cls, name, combined(getattr(cls, name), getattr(base, name)))
-
-    def get_connection_params(self) -> dict[str, Any]:
-        params: dict[str, Any] = super().get_connection_params()
-        isolation = params.pop("isolation", "serializable")
-        if isolation not in ISOLATION_LEVELS:
-            raise ImproperlyConfigured(
-                f"settings.DATABASES[{self.alias!r}]['OPTIONS']['isolation'] is {isolation!r}; "
-                f"use one of {', '.join(map(repr, ISOLATION_LEVELS))}."
-            )
-        self._snapshot_isolation = isolation == "snapshot"
-        return params
 
     @property
     def local_transaction(self) -> Any:

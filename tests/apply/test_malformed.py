@@ -54,7 +54,7 @@ def valid_bodies(vendor):
     row = [7, "nail", 1] if vendor == "sqlite" else ["7", "nail", "1"]
     fields = {"tables": [(TABLE, table.digest)]}
     if vendor == "sqlite":
-        fields |= {"read_tables": [TABLE], "read_rows": [[0, 7]], "locked_rows": [[0, 7]]}
+        fields |= {"read_tables": [TABLE], "read_rows": [[0, 7]]}
         own_steps = [
             steps.SequenceSet(TABLE, 5),
             steps.Addition(TABLE, "id = ?", [7], 1, {"stock": 1}, {}),

@@ -14,6 +14,7 @@ from tests.backends import postgresql
 from tests.backends.cluster import Cluster
 from tests.waiting import wait_until
 
+# PostgreSQL's REPEATABLE READ is snapshot isolation. SQLite is always serializable.
 SERIALIZABLE, SNAPSHOT = "serializable", "snapshot"
 UPDATE = 'UPDATE "test" SET "value" = %s WHERE "test"."id" = %s'
 SELECT = 'SELECT "test"."value" FROM "test" WHERE "test"."id" = %s'
@@ -61,8 +62,7 @@ class Session:
         connection = self.host.connection
         if connection.features.has_select_for_update:
             return self.host.run(f"{SELECT} FOR UPDATE", number)[0][0]
-        with connection.connection.interceptor.reading_to_write():
-            return self.read(number)
+        return self.read(number)
 
     def write(self, number, value):
         if self._continues():
@@ -93,15 +93,21 @@ class Session:
         self.host.connection.rollback()
 
 
-@pytest.fixture(params=[SERIALIZABLE, SNAPSHOT])
-def level(request):
-    return request.param
+@pytest.fixture(params=[f"sqlite-{SERIALIZABLE}", f"postgresql-{SERIALIZABLE}", f"postgresql-{SNAPSHOT}"])
+def engine_and_level(request):
+    return request.param.split("-")
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
-def make_cluster(request, tmp_path, level):
-    if request.param == "sqlite":
-        return lambda: Cluster(tmp_path, 3, isolation=level)
+@pytest.fixture
+def level(engine_and_level):
+    return engine_and_level[1]
+
+
+@pytest.fixture
+def make_cluster(engine_and_level, tmp_path):
+    engine, level = engine_and_level
+    if engine == "sqlite":
+        return lambda: Cluster(tmp_path, 3)
     return lambda: postgresql.Cluster(3, isolation=level)
 
 

@@ -19,7 +19,7 @@ BY_KEY = 'SELECT "room"."name" FROM "room" WHERE "room"."id" = %s'
 def test_many_lookups_conflict_only_with_their_rows_up_to_a_limit(make_hosts, monkeypatch, key, limit, conflicts):
     monkeypatch.setattr(read_set, "MAX_VERSIONED_ROWS", 50)
     monkeypatch.setattr(read_set, "MAX_PACKED_BYTES", limit)
-    first, second = make_hosts("serializable")
+    first, second = make_hosts()
     with pytest.raises(TransactionConflict) if conflicts else nullcontext(), transaction.atomic(first.name):
         for looked_up in range(2, 600):
             first.run(BY_KEY, looked_up)
@@ -28,7 +28,7 @@ def test_many_lookups_conflict_only_with_their_rows_up_to_a_limit(make_hosts, mo
 
 
 def test_many_changed_rows_do_not_conflict_with_other_rows_or_tables(make_hosts):
-    first, second = make_hosts("serializable")
+    first, second = make_hosts()
     keys = range(100, 5_100)
     Room.objects.using(first.name).bulk_create([Room(pk=key, name="old") for key in keys])
     second.catch_up()
@@ -44,7 +44,7 @@ def test_the_memory_of_a_read_set_is_bounded(monkeypatch):
     monkeypatch.setattr(read_set, "MAX_PACKED_BYTES", 50_000)
     reads = Reads()
     for key in range(100_000):
-        reads.rows["room", (key,)] = reads.locked_rows["room", (key,)] = None
+        reads.rows["room", (key,)] = None
         reads.bound_memory()
-    assert len(reads.rows) + len(reads.locked_rows) < 10_000
-    assert reads.tables == reads.locked_tables == {"room"}
+    assert len(reads.rows) < 10_000
+    assert reads.tables == {"room"}

@@ -28,11 +28,11 @@ def make_hosts(request, tmp_path, django_db_blocker):
     """Makes two hosts of one cluster, which both have a red and a blue room on floor 1."""
     clusters = []
 
-    def make(isolation):
+    def make(postgresql_isolation="serializable"):
         if request.param == "sqlite3":
-            cluster = sqlite.Cluster(tmp_path, 2, isolation=isolation)
+            cluster = sqlite.Cluster(tmp_path, 2)
         else:
-            cluster = postgresql.Cluster(2, isolation=isolation)
+            cluster = postgresql.Cluster(2, isolation=postgresql_isolation)
         clusters.append(cluster)
         first, second = cluster.hosts
         with first.connection.schema_editor() as editor:
@@ -59,10 +59,9 @@ def lock_by_floor(host):
 
 
 @pytest.mark.parametrize("make_hosts", ["sqlite3"], indirect=True)
-@pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
-def test_two_hosts_that_lock_the_same_never_both_book(make_hosts, isolation):
+def test_two_hosts_that_lock_the_same_never_both_book(make_hosts):
     """Each locks the red room, sees no booking, and books. The second host commits first, so the first host fails."""
-    first, second = make_hosts(isolation)
+    first, second = make_hosts()
     ways = ((lock_by_key, lock_by_key), (lock_by_key, lock_by_floor), (lock_by_floor, lock_by_key))
     for number, (lock_on_first, lock_on_second) in enumerate(ways):
         with pytest.raises(TransactionConflict), transaction.atomic(first.name):  # noqa: PT012 (one block)
@@ -92,6 +91,7 @@ def test_a_row_that_one_host_has_locked_is_locked_for_the_other(make_hosts, isol
             lock_on_second(second)
 
 
+@pytest.mark.parametrize("make_hosts", ["postgresql"], indirect=True)
 def test_what_was_only_read_under_snapshot_isolation_conflicts_with_nothing(make_hosts):
     """The second transaction locks the blue room, and reads the red one without a lock. So both transactions commit."""
     first, second = make_hosts("snapshot")

@@ -11,8 +11,7 @@ from django.db import transaction
 from django.db.models import Count, Exists, Max, OuterRef, Q
 
 from raftlog.backends.sqlite3.sql.lookups import MAX_FOLLOWED
-from raftlog.exceptions.database import TransactionConflict
-from tests.backends.tickets import Doc, Link, Note, Person, Seat, Tag, Team, Ticket, race, two_hosts
+from tests.backends.tickets import Doc, Link, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
 fresh = count(100)
 
@@ -235,15 +234,3 @@ def test_a_lookup_conflicts_with_the_removal_of_its_index(hosts):
 
     assert race(hosts, work, grow_older) == (True, False)
     assert race(hosts, work, write) == (False, True)
-
-
-def test_under_snapshot_isolation_a_lock_by_value_conflicts_with_one_by_key(engine, tmp_path, django_db_blocker):
-    with django_db_blocker.unblock(), two_hosts(engine, tmp_path, isolation="snapshot") as (one, two):
-        fill(one.name)
-        two.catch_up()
-        with pytest.raises(TransactionConflict), transaction.atomic(one.name):  # noqa: PT012 (one block)
-            Ticket.objects.using(one.name).select_for_update().get(slug="s1")
-            with transaction.atomic(two.name):
-                Ticket.objects.using(two.name).select_for_update().get(pk=1)
-                Note.objects.using(two.name).create(id=2)
-            Note.objects.using(one.name).create(id=1)

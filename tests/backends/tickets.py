@@ -87,9 +87,8 @@ class Note(Base):
 
 
 @contextmanager
-def two_hosts(engine, directory, **options):
-    options.setdefault("isolation", "serializable")
-    cluster = sqlite.Cluster(directory, 2, **options) if engine == "sqlite3" else postgresql.Cluster(2, **options)
+def two_hosts(engine, directory):
+    cluster = sqlite.Cluster(directory, 2) if engine == "sqlite3" else postgresql.Cluster(2, isolation="serializable")
     with closing(cluster):
         one, two = cluster.hosts
         if engine == "postgresql":

@@ -52,10 +52,9 @@ def test_an_engine_of_ours_belongs_to_the_replicated_alias(options, monkeypatch)
     ("given", "expected"),
     [
         ({}, []),
-        ({"isolation": "snapshot", "write_lock_timeout": 5, "init_command": "PRAGMA synchronous=NORMAL;"}, []),
+        ({"timeout": 5, "init_command": "PRAGMA synchronous=NORMAL;"}, []),
         ({"init_command": "PRAGMA journal_mode='wal'; PRAGMA foreign_keys = ON; PRAGMA legacy_alter_table=0"}, []),
         ({"init_command": "PRAGMA journal_mode=WAL; PRAGMA locking_mode(EXCLUSIVE)"}, ["E016"]),
-        ({"isolation": "chaos"}, ["E016"]),
         ({"init_command": "PRAGMA synchronous=NORMAL; pragma journal_mode = delete"}, ["E016"]),
         ({"init_command": "PRAGMA main.foreign_keys=OFF"}, ["E016"]),
         ({"transaction_mode": "IMMEDIATE"}, []),

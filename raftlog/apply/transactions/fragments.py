@@ -90,7 +90,7 @@ def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
                 yield WriteSet(FORMAT, 0, 0, [], pieces, [], [])
                 pieces, room = [], FRAGMENT_BYTES
     fragments = Fragments(stream, parts.count, size)
-    yield msgspec.structs.replace(write_set, steps=[], read_rows=[], locked_rows=[], altered=[], fragments=fragments)
+    yield msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments)
 
 
 def discard(stream: bytes) -> WriteSet:

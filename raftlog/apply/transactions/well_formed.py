@@ -52,7 +52,7 @@ def _raise_first(faults: Iterator[str]) -> None:
 def _faults(write_set: WriteSet, listed: Iterable[Step], vendor: str) -> Iterator[str]:
     if not 0 <= write_set.base <= _MAX_INTEGER:
         yield f"claims to be based on entry {write_set.base}"
-    for row in (*write_set.read_rows, *write_set.locked_rows):
+    for row in write_set.read_rows:
         if not row or not _is_table(write_set, row[0]):
             yield "has read a row of a table that it does not list"
     yield from _step_faults(write_set, listed, vendor)
@@ -91,7 +91,7 @@ def _is_origin(origin: Origin) -> bool:
 
 
 def _value_faults(write_set: WriteSet, find: Callable[[str], TableSchema | None]) -> Iterator[str]:
-    if not all(_are_values(row[1:]) for row in (*write_set.read_rows, *write_set.locked_rows)):
+    if not all(_are_values(row[1:]) for row in write_set.read_rows):
         yield "has read a row whose key is not a value"
     for step in chain(write_set.steps, write_set.altered, write_set.allocated):
         if not _are_values(_values_of(step)):

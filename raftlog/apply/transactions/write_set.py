@@ -26,7 +26,6 @@ HASH_BYTES: Final = 16
 
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
-SNAPSHOT: Final = 2  # ran under snapshot isolation; informational only
 FAST_PATH: Final = 4  # did not run before, so new rows have no keys and a constraint may fail (rule: insert fast path)
 SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
 HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
@@ -330,12 +329,8 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     read_rows: list[list[Any]]
     # The tables that its statements altered, created or dropped.
     altered: list[Altered] = []
-    # The tables and rows that select_for_update() read under snapshot isolation, in the same form. They count as
-    # written, so only one of two transactions that lock the same row is applied.
-    locked_tables: list[str] = []
-    locked_rows: list[list[Any]] = []
     allocated: list[KeyOrigin] = []
-    # If set, the steps, `read_rows`, `locked_rows` and `altered` are in these fragments instead.
+    # If set, the steps, `read_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
     origin: Origin | None = None
 

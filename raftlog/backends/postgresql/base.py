@@ -55,10 +55,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def get_connection_params(self) -> dict[str, Any]:
         params: dict[str, Any] = super().get_connection_params()
-        if "isolation" in self.settings_dict["OPTIONS"]:
-            raise ImproperlyConfigured(
-                f"settings.DATABASES[{self.alias!r}]['OPTIONS']['isolation'] is for SQLite: use 'isolation_level'."
-            )
         if self._has_node_role:
             return params | node_parameters()
         return params | direct_parameters() if self._is_direct else params

@@ -1,8 +1,4 @@
-"""Django's SQLite backend, extended so that its transactions are replicated through the log.
-
-ENGINE = "raftlog.backends.sqlite3". It adds one key to OPTIONS: "isolation", which is "serializable" (the default) or
-"snapshot".
-"""
+"""Django's SQLite backend, extended so that its transactions are replicated through the log."""
 
 from __future__ import annotations
 
@@ -113,14 +109,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
-            transaction = Transaction(
-                connection,
-                write_lock,
-                log,
-                file,
-                max_bytes=max_transaction_bytes(),
-                snapshot_isolation=self._snapshot_isolation,
-            )
+            transaction = Transaction(connection, write_lock, log, file, max_bytes=max_transaction_bytes())
             connection.transaction, connection.interceptor = transaction, ProposingInterceptor(transaction, self.alias)
             transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)

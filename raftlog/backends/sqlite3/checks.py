@@ -23,10 +23,6 @@ CONNECTION_DEFAULTS: Final = {"foreign_keys": pragmas.ON, "legacy_alter_table": 
 def find_in_options(connection: Any) -> Iterator[tuple[str, str, str]]:
     """E016, E017: OPTIONS, and the version of SQLite."""
     alias, options = connection.alias, connection.settings_dict["OPTIONS"]
-    isolation = options.get("isolation", "serializable")
-    if isolation not in ("serializable", "snapshot"):
-        message = f"DATABASES[{alias!r}]['OPTIONS']['isolation'] is {isolation!r}."
-        yield "E016", message, "Use 'serializable' (the default) or 'snapshot'."
     for name, value in PRAGMA_SETTING.findall(str(options.get("init_command", "")).lower()):
         if pragmas.refusal(name, value) or value not in CONNECTION_DEFAULTS.get(name, [value]):
             message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."

@@ -137,19 +137,6 @@ class StatementInterceptor(ABC):
         return info
 
     @contextmanager
-    def reading_to_write(self) -> Iterator[None]:
-        """Wrap a select_for_update() query, which reads rows that the transaction intends to write.
-
-        As on SQLite, it takes no lock. These reads are certified at every isolation level, though.
-        """
-        read_set = self.transaction.read_set
-        read_set.locks = True
-        try:
-            yield
-        finally:
-            read_set.locks = False
-
-    @contextmanager
     def reading_directly(self) -> Iterator[None]:
         """Wrap a method of the connection that reads the database without a statement. It may read any table."""
         transaction = self.transaction

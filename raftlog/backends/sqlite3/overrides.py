@@ -14,7 +14,7 @@ from typing import Any
 
 from django.db.backends.sqlite3 import creation, features, introspection, operations, schema
 from django.db.models.sql import compiler
-from django.db.models.sql.compiler import SQLAggregateCompiler, SQLDeleteCompiler, SQLUpdateCompiler
+from django.db.models.sql.compiler import SQLAggregateCompiler, SQLCompiler, SQLDeleteCompiler, SQLUpdateCompiler
 from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
@@ -112,19 +112,6 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
         is_replayed = not self.collect_sql and self.replayed.match(str(sql))
         with self.connection.replaying() if is_replayed else nullcontext():
             super().execute(sql, params)
-
-
-class SQLCompiler(compiler.SQLCompiler):
-    """SQLite has no SELECT … FOR UPDATE, so this reports select_for_update() queries to the interceptor."""
-
-    connection: Any
-
-    def execute_sql(self, *arguments: Any, **keywords: Any) -> Any:  # as Django's own
-        if not self.query.select_for_update:
-            return super().execute_sql(*arguments, **keywords)
-        self.connection.ensure_connection()
-        with self.connection.connection.interceptor.reading_to_write():
-            return super().execute_sql(*arguments, **keywords)
 
 
 class SQLInsertCompiler(compiler.SQLInsertCompiler):

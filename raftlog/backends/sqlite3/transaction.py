@@ -30,7 +30,6 @@ from raftlog.apply.transactions.write_set import (
     FORMAT,
     HAS_REPLAYS,
     HAS_STATEMENTS,
-    SNAPSHOT,
     SOLE_WRITER,
     Addition,
     WriteSet,
@@ -100,11 +99,9 @@ class Transaction(BaseTransaction):
         log: TransactionLog,
         file: DatabaseFile,
         max_bytes: int,
-        snapshot_isolation: bool,
     ) -> None:
         super().__init__(log, max_bytes=max_bytes)
         self.cluster = TransactionWriteLock(log, self.lock_timeout)
-        self.snapshot_isolation = snapshot_isolation
         # The applied index that the entry is based on. It is set at the first write and after a pause. Until then it
         # has the previous transaction's value.
         self.base = 0
@@ -570,7 +567,7 @@ class Transaction(BaseTransaction):
             else:
                 allocated, counted = self.keys.origins(builder)
                 self.read_set.add_tables(counted)
-                reads = self.read_set.resolve(targets_only=self.snapshot_isolation)
+                reads = self.read_set.resolve()
                 write_set = self._write_set(builder, reads, flags)
                 write_set.allocated = allocated
             self.growth = self._bytes_beyond_file() if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS) else 0
@@ -581,12 +578,9 @@ class Transaction(BaseTransaction):
             return [[builder.table_of(table_schema), *key] for (_, key), table_schema in rows.items()]
 
         rows = named(reads.rows)
-        flags |= builder.flags | (SNAPSHOT if self.snapshot_isolation else 0)
+        flags |= builder.flags
         tables = sorted(reads.tables | builder.read_tables)
-        write_set = WriteSet(FORMAT, self.base, flags, builder.tables, builder.all_steps(), tables, rows)
-        if self.snapshot_isolation:
-            write_set.locked_tables, write_set.locked_rows = sorted(reads.locked_tables), named(reads.locked_rows)
-        return write_set
+        return WriteSet(FORMAT, self.base, flags, builder.tables, builder.all_steps(), tables, rows)
 
     def _bytes_beyond_file(self) -> int:
         """Return by how much the file would grow if the open transaction were committed and checkpointed."""

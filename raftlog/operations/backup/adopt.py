@@ -143,7 +143,7 @@ def _migrate_own_apps(alias: str) -> None:
     """Run raftlog's migrations on the stock backend, so that their tables are part of the initial state."""
     ours = connections[alias]
     stock: Any = next(base for base in type(ours).__mro__ if base.__module__.startswith("django."))
-    options = {key: value for key, value in ours.settings_dict["OPTIONS"].items() if key not in ("isolation", "pool")}
+    options = {key: value for key, value in ours.settings_dict["OPTIONS"].items() if key != "pool"}
     connections[alias] = plain = stock(ours.settings_dict | {"OPTIONS": options}, alias)
     # A backend that derives from raftlog's may add parameters, and consume OPTIONS that the driver would reject.
     factories = {key: value for key, value in plain.get_connection_params().items() if key == "cursor_factory"}

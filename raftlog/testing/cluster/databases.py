@@ -127,8 +127,6 @@ def make_wrapper(alias: str, engine: str, path: Path) -> BaseDatabaseWrapper:
     """A connection to the SQLite file at `path`, with the OPTIONS of the project's own SQLite database."""
     settings = connections.settings[alias]
     options = settings["OPTIONS"] if settings["ENGINE"] in (STOCK, REPLICATED) else {}
-    if engine == STOCK:
-        options = {key: value for key, value in options.items() if key != "isolation"}
     made = {**settings, "ENGINE": engine, "NAME": str(path), "OPTIONS": options}
     wrapper: BaseDatabaseWrapper = load_backend(engine).DatabaseWrapper(made, alias)
     return wrapper

@@ -37,10 +37,10 @@ class Tally(models.Model):
 
 
 @pytest.fixture
-def cluster(request, tmp_path, django_db_blocker, monkeypatch):
+def cluster(tmp_path, django_db_blocker, monkeypatch):
     monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 60.0)
     with django_db_blocker.unblock():
-        made = Cluster(tmp_path, 2, **getattr(request, "param", {}))
+        made = Cluster(tmp_path, 2)
         with made.hosts[0].connection.schema_editor() as editor:
             editor.create_model(Tally)
         made.hosts[0].run(ROWS)
@@ -164,15 +164,6 @@ def test_a_paused_transaction_redoes_its_additions_on_the_newer_rows(cluster):
         assert tallies(one).get(pk=1).sold == 111
     assert_whole(cluster)
     assert tallies(two).get(pk=1).sold == 111
-
-
-@pytest.mark.parametrize("cluster", [{"isolation": "snapshot"}], indirect=True)
-def test_snapshot_isolation_still_protects_a_value_that_was_read_and_added_to(cluster):
-    one, two = cluster.hosts
-    sell(two)
-    assert is_addition(cluster)
-    with Effects(), pytest.raises(TransactionConflict), transaction.atomic(one.name):
-        sell(one, tallies(one).get(pk=1).stock // 2)
 
 
 ADD = 'UPDATE "t" SET "n" = ("t"."n" + %s) WHERE "t"."id" = %s'

@@ -114,9 +114,9 @@ def test_another_alias_gets_another_connection(hosts):
 
 def test_changed_options_need_a_new_connection(host):
     assert reopened(host)
-    host.connection.settings_dict["OPTIONS"]["isolation"] = "snapshot"
+    host.connection.settings_dict["OPTIONS"]["timeout"] = 7
     assert not reopened(host)
-    assert host.connection.local_transaction.snapshot_isolation
+    assert host.run("PRAGMA busy_timeout") == [(7000,)]
 
 
 def test_settings_of_one_request_do_not_reach_the_next(host):

@@ -108,11 +108,10 @@ def test_a_statement_that_a_savepoint_rolled_back_still_conflicts_by_its_foreign
     assert apply(database, body) == CONFLICT
 
 
-@pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
 @pytest.mark.parametrize("resolution", ["IGNORE", "REPLACE"])
-def test_a_table_that_resolves_conflicts_by_itself_does_not_do_so_at_apply(make_database, resolution, isolation):
+def test_a_table_that_resolves_conflicts_by_itself_does_not_do_so_at_apply(make_database, resolution):
     """SQLite would drop one of the rows, and neither versions nor fingerprints would know."""
-    database = make_database(isolation=isolation)
+    database = make_database()
     database.run(f"CREATE TABLE tag (id integer PRIMARY KEY, name text UNIQUE ON CONFLICT {resolution})")
     database.run("INSERT INTO tag VALUES (1, 'old')")
     with held(database) as bodies:
@@ -201,9 +200,19 @@ def test_a_read_by_key_conflicts_by_its_row_and_any_other_read_by_its_table(data
     assert apply(database, others[0]) is CONFLICT
 
 
-@pytest.mark.parametrize(("isolation", "expected"), [("serializable", CONFLICT), ("snapshot", APPLIED)])
-def test_write_skew_is_possible_only_under_snapshot_isolation(make_database, isolation, expected):
-    database = make_database(isolation=isolation)
+def test_a_conflict_names_the_tables_that_have_changed(database):
+    """The metrics count conflicts by table."""
+    with held(database) as bodies:
+        database.run("SELECT count(*) FROM plain")
+        database.run("SELECT max(n) FROM worded")
+        database.run(UPDATE_BY_ID, 9, 1)
+    database.run("UPDATE worded SET n = 8")
+    database.run("UPDATE parent SET rank = 8 WHERE id = 1")
+    assert database.replica.applier.apply_alone(99, bodies[0]).tables == ("parent", "worded")
+
+
+def test_write_skew_is_a_conflict(make_database):
+    database = make_database()
     database.run("INSERT INTO worded VALUES ('one', 1), ('two', 1)")
     with held(database) as first:
         database.run("SELECT sum(n) FROM worded")
@@ -211,11 +220,11 @@ def test_write_skew_is_possible_only_under_snapshot_isolation(make_database, iso
     with transaction.atomic(ALIAS):
         database.run("SELECT sum(n) FROM worded")
         database.run('UPDATE "worded" SET "n" = 0 WHERE "worded"."word" = %s', "two")
-    assert apply(database, first[0]) is expected
+    assert apply(database, first[0]) is CONFLICT
 
 
 def test_a_row_touched_without_change_counts_as_written(make_database):
-    database = make_database(isolation="snapshot")
+    database = make_database()
     database.run("INSERT INTO worded VALUES ('lock', 0), ('one', 1)")
     touch = 'UPDATE "worded" SET "n" = %s WHERE "worded"."word" = %s'
     with held(database) as bodies:

@@ -490,7 +490,7 @@ class TransactionEntry:
         self.differences[name] = self.differences.get(name, 0) + difference
 
     def record(self) -> None:
-        """Update the versions of the rows that the entry has written or locked."""
+        """Update the versions of the rows that the entry has written."""
         for name in self.lowered:  # this restarts the leader's sequence
             self.versions.set_table(name, self.versions.table(name)._replace(schema_changed=self.index))
         terms = {allocated.table: allocated.term for allocated in self.write_set.allocated}
@@ -512,12 +512,6 @@ class TransactionEntry:
         for name, keys in self.written.items():
             if len(keys) <= MAX_VERSIONED_ROWS or name not in self.differences:
                 rows.setdefault(name, set()).update(ids_of(keys))
-        for name in self.write_set.locked_tables:
-            self.versions.fold(name, self.index, 0, all_rows=True)
-        for number, *key in self.write_set.locked_rows:
-            name = self.write_set.tables[number][0]
-            self.versions.fold(name, self.index, 0, all_rows=False)
-            rows.setdefault(name, set()).update(ids_of([tuple(key)]))
         for name, ids in rows.items():
             self.versions.set_rows(name, ids, self.index)
         self.versions.open().last_data = self.index

@@ -32,23 +32,11 @@ class Reads:
 
     tables: set[str] = field(default_factory=set)
     rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
-    # The subset that SELECT … FOR UPDATE has locked.
-    locked_tables: set[str] = field(default_factory=set)
-    locked_rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
     packed: int = 0  # how many of `rows` stand for many keys
     packed_bytes: int = 0
 
-    def lock(self, tables: set[str], rows: Mapping[tuple[str, tuple[Any, ...]], Any]) -> None:
-        """Record a locking read. `tables` are locked whole, because it did not find their rows by primary key."""
-        self.tables |= tables  # another transaction's lock on a row does not change the versions of the row's lookups
-        self.locked_tables |= tables
-        self.locked_rows.update((row, table_schema) for row, table_schema in rows.items() if row[0] not in tables)
-
     def bound_memory(self) -> None:
         """Pack the keys if there are many. Once the packed ones are too large, whole tables count as read instead."""
-        if len(self.locked_rows) > MAX_VERSIONED_ROWS:
-            self.locked_tables.update(name for name, _ in self.locked_rows)
-            self.locked_rows.clear()
         if len(self.rows) - self.packed <= MAX_VERSIONED_ROWS:
             return
         loose: dict[str, tuple[Any, list[Key]]] = {}
@@ -72,13 +60,9 @@ class ReadSet:
         self._internal = internal
         self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
-        # Executions not yet analysed: (statement, parameters, whether it is a target, whether it locks).
-        self._runs: list[tuple[StatementInfo, Any, bool, bool]] = []
-        # Whether a select_for_update() query is running. Its reads count even under snapshot isolation.
-        self.locks = False
+        # Executions not yet analysed: (statement, parameters).
+        self._runs: list[tuple[StatementInfo, Any]] = []
         self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
-        # The reads of writing statements and select_for_update(), which are all that snapshot isolation certifies.
-        self._targets = Reads()
         self._deferred: dict[str, list[tuple[StatementInfo, Any]]] = {}  # by table; see defer()
 
     def __bool__(self) -> bool:
@@ -95,9 +79,9 @@ class ReadSet:
         if not self.is_recording:
             return
         for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
-            self._runs += [(*run, True, False) for run in self._deferred.pop(table)]
+            self._runs += self._deferred.pop(table)
         parameters = tuple(parameters) if type(parameters) is list else parameters  # the caller may reuse it
-        self._runs.append((info, parameters, self.locks or info.kind is StatementKind.WRITE, self.locks))
+        self._runs.append((info, parameters))
         self._has_joins |= info.joins
         if len(self._runs) >= _KEPT:
             with self._internal:
@@ -111,10 +95,10 @@ class ReadSet:
             self._analyse(follows_joins=True)
             self._has_joins = False
 
-    def resolve(self, *, targets_only: bool = False) -> Reads:
-        """Return everything read so far or, with `targets_only`, what counts under snapshot isolation."""
+    def resolve(self) -> Reads:
+        """Return everything that the transaction has read so far."""
         self._analyse(follows_joins=True)
-        return self._targets if targets_only else self._reads
+        return self._reads
 
     def read_by(self, info: StatementInfo, parameters: Any, *, follows_joins: bool = False) -> Found | None:
         """Return what a statement reads by its own text, or None if it cannot be analysed. It need not have run.
@@ -126,17 +110,13 @@ class ReadSet:
 
     def _analyse(self, *, follows_joins: bool) -> None:
         with self._internal:
-            for info, parameters, is_target, is_lock in self._runs:
+            for info, parameters in self._runs:
                 found = self._all_read_by(info, parameters, follows_joins)
-                for reads in (self._reads, self._targets) if is_target else (self._reads,):
-                    reads.tables |= found.tables
-                    reads.rows |= found.rows
-                if is_lock:
-                    self._targets.lock(self._replicated(found.tables) | found.by_value, found.rows)
+                self._reads.tables |= found.tables
+                self._reads.rows |= found.rows
             self._runs = []
-            for reads in (self._reads, self._targets):
-                reads.bound_memory()
-                reads.tables = self._replicated(reads.tables)
+            self._reads.bound_memory()
+            self._reads.tables = self._replicated(self._reads.tables)
 
     def _all_read_by(self, info: StatementInfo, parameters: Any, follows_joins: bool) -> Found:
         implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
@@ -144,7 +124,7 @@ class ReadSet:
         if info.prepared and not info.adds_rows_only:
             found = self.read_by(info, parameters, follows_joins=follows_joins)
         if found is None:
-            return Found(info.tables_read() | implied, {}, set())
+            return Found(info.tables_read() | implied, {})
         # A writing statement's other reads are for foreign keys, which every host checks.
         others = (info.writes if info.kind is StatementKind.WRITE else info.reads) - found.named
         found.tables.update(others, implied, info.trigger_reads)
@@ -166,8 +146,7 @@ class ReadSet:
         return set(filter(is_replicated, self._schema.virtual_tables.read_with(tables)))
 
     def add_tables(self, tables: set[str]) -> None:
-        for reads in (self._reads, self._targets):
-            reads.tables |= tables
+        self._reads.tables |= tables
 
     def add_all_tables(self) -> None:
         self.add_tables(self._replicated({EVERYTHING}))

@@ -58,9 +58,7 @@ class Writer:
         transaction = self._transaction
         transaction.raise_if_dead()
         is_alone = transaction.in_autocommit
-        # Snapshot isolation certifies no reads, so only a write conflict protects a value that was read and added to.
-        may_add = not is_many and (is_alone or not transaction.snapshot_isolation)
-        addition = additions.parse(info.sql, runs[0]) if may_add and not transaction.cluster.is_requested else None
+        addition = additions.parse(info.sql, runs[0]) if not (is_many or transaction.cluster.is_requested) else None
 
         def run() -> None:
             start = len(transaction.capture.sink.changes)

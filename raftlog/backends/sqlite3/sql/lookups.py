@@ -32,7 +32,6 @@ class Found(NamedTuple):
 
     tables: set[str]  # as a whole
     rows: Rows
-    by_value: set[str]  # tables that have keys of lookups in `rows`, which do not identify the rows
 
     @property
     def named(self) -> set[str]:
@@ -84,7 +83,7 @@ class _Execution:
         self._values: dict[Column, Collection[Any] | None] = {}  # all that their columns can have, or None if unknown
 
     def found(self) -> Found:
-        found = Found(set(), {}, set())
+        found = Found(set(), {})
         while len(self._covers) < len(self._sources):
             source, known, covers = min(self._options(), key=lambda option: self._rank(option[2]))
             self._values.update((Column(source, name), values) for name, values in known.items())
@@ -106,7 +105,7 @@ class _Execution:
                     return None
             rows = zip(*(by_name[name] for name in lookup.columns), strict=False)
             cover += [Selection(lookup, [[value] for value in row]) for row in rows]
-        found = Found(set(), {}, set())
+        found = Found(set(), {})
         self._add(found, table_schema, cover or None)
         return found
 
@@ -196,7 +195,6 @@ class _Execution:
         for lookup, values in cover or ():
             if lookup.prefix or not all(values):  # even without any key, the table's schema must be certified
                 found.rows[name, MANY_VALUES] = table_schema
-                found.by_value.add(name)
             for combination in product(*values):
                 found.rows[name, (*lookup.prefix, *combination)] = table_schema
 
