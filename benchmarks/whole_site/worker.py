@@ -51,12 +51,12 @@ class Worker:
         self._reasons: Counter[str] = Counter()  # the exceptions that attempts have raised
         self._is_raftlog = hasattr(settings, "RAFTLOG")
         if self._is_raftlog:
-            from raftlog.backends.sqlite3.transaction import Transaction
+            from raftlog.backends.sqlite3 import autocommit
             from raftlog.client import write_lock
 
             self._count_calls(write_lock.ClusterWriteLocks, "take", "locks")
             # No middleware sees the retries of single statements. On PostgreSQL those are waits for a lock instead.
-            self._count_calls(Transaction, "_may_try_again", "retries")
+            self._count_calls(autocommit, "_may_retry", "retries")
 
     def _count_calls(self, owner: Any, attribute: str, name: str) -> None:
         function = getattr(owner, attribute)

@@ -73,7 +73,8 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def ensure_connection(self) -> None:
         forks.notice()
-        if is_applying() and is_second_alias(self.alias, limits().alias):  # its commit would wait for this very thread
+        # A commit on the second alias would wait for the apply thread, which is the one that runs the command.
+        if is_applying() and is_second_alias(self.alias, limits().alias):
             raise NotReplicable(f"a command cannot use the second alias {self.alias!r}: use {limits().alias!r}")
         super().ensure_connection()
 

@@ -66,7 +66,8 @@ class InlineTestDatabases(BaseDatabaseCreation):
         if is_test_database(alias):
             return
         self.connection.close()  # code that ran at import may have connected to the real database
-        stack = _isolated[alias] = ExitStack()
+        stack = ExitStack()
+        _isolated[alias] = stack
         stack.enter_context(log_replaced(alias, InlineLog()))
         if alias != limits().alias:
             return

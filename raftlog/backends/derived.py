@@ -17,13 +17,16 @@ def combined(own: type, ours: type) -> type:
     """Return a class that has the behavior of both, in that order."""
     if issubclass(own, ours):
         return own
-    return ours if issubclass(ours, own) else type(own.__name__, (own, ours), {"__module__": own.__module__})
+    if issubclass(ours, own):
+        return ours
+    return type(own.__name__, (own, ours), {"__module__": own.__module__})
 
 
 def guarded_cursor(own: type, guard_for: Callable[[type], type]) -> type:
     """Combine a cursor class with `guard_for(own)`. The result is kept on the class, which may be a temporary one."""
     if (guarded := vars(own).get("_raftlog_guarded")) is None:
-        guarded = own._raftlog_guarded = combined(own, guard_for(own))  # type: ignore[attr-defined]
+        guarded = combined(own, guard_for(own))
+        own._raftlog_guarded = guarded  # type: ignore[attr-defined]
     return guarded
 
 

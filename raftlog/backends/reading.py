@@ -50,11 +50,12 @@ class BaseSnapshot(ABC):
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None:
         table_schema = self.table_schema(table)
-        if table_schema is not None and (computed := self._computed_for(table)):
-            return next(
-                (list(row) for row in self._images(table_schema, [("=", key)], 1, list(computed.values()))), None
-            )
-        return None if table_schema is None else self._image(table_schema, key)
+        if table_schema is None:
+            return None
+        computed = list(self._computed_for(table).values())
+        if not computed:
+            return self._image(table_schema, key)
+        return next(map(list, self._images(table_schema, [("=", key)], 1, computed)), None)
 
     def blocks_others(self) -> bool:
         return False

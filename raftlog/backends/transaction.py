@@ -75,8 +75,6 @@ class BaseTransaction(ABC):
 
         Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
         """
-        if self.log.is_inline:
-            return
         if self.starts_work and not freshness.allowed_staleness():
             self.starts_work = False
             self.read_ahead()

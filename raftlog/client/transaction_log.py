@@ -10,6 +10,7 @@ from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
+from raftlog.raft.log.access import make_database
 from raftlog.raft.server.lease_page import Lease
 
 
@@ -43,7 +44,7 @@ class TransactionLog(Protocol):
         """Take the cluster's write lock for as long as `user` exists, with all earlier rows applied on this host.
 
         Returns None if no lock is needed, because this process has the schema lock. Do not call this while holding the
-        host's write lock, or if `is_inline` is true.
+        host's write lock.
 
         Raises DatabaseLocked after waiting `timeout` seconds for other holders, or TransactionNotProposed.
 
@@ -122,7 +123,8 @@ class InlineLog:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
 
     def make_database(self, path: str) -> None:
-        raise NotImplementedError("an inline log creates no database file: this call is a bug in raftlog")
+        """Create the file directly, because there is no node to do that."""
+        make_database(path)
 
     def read_lease(self) -> Lease | None:
         return None

@@ -2,7 +2,7 @@
 
 The node reapplies the missing entries that are still in its log. If it needs older ones, it pulls a snapshot from a
 peer (pull.py), which is installed here. In the meantime, application connections fail with an error that explains why
-(backends/sqlite3/file.py).
+(backends/sqlite3/connection/file.py).
 """
 
 from __future__ import annotations

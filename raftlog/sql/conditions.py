@@ -21,6 +21,7 @@ from raftlog.sql.tokens import Token, TokenKind, postgresql_tokens, sqlite_token
 # The unquoted aliases that Django generates. Any other word after a table may be a keyword, such as RIGHT.
 _ALIAS: Final = re.compile(r"[A-Z]+\d+|SUBQUERY")
 _AFTER_WHERE: Final = ("GROUP", "HAVING", "ORDER", "LIMIT", "RETURNING")
+_JOIN_KINDS: Final = (["LEFT", "OUTER"], ["LEFT"], ["INNER"])
 _COMPOUND: Final = ("UNION", "INTERSECT", "EXCEPT")
 # bulk_create(ignore_conflicts=True), which the add() of a many-to-many relation also uses, in SQLite's placeholders.
 _INSERT_OR_IGNORE: Final = (
@@ -81,7 +82,7 @@ class _NotUnderstood(Exception):
 def analyse(sql: str, placeholder: str) -> Query | None:
     """Return None if the statement is not understood. `placeholder` is "?" for SQLite and "%s" for PostgreSQL."""
     tokens = sqlite_tokens(sql) if placeholder == "?" else postgresql_tokens(sql)
-    parameters = sum(token.kind == TokenKind.OTHER and token.text == placeholder for token in tokens)
+    parameters = [token.text for token in tokens if token.kind == TokenKind.OTHER].count(placeholder)
     if placeholder == "?":
         is_in_order = not re.search(r"\?\d", sql)
     else:  # psycopg also finds placeholders in strings, names and comments
@@ -105,6 +106,7 @@ def _require(condition: object) -> None:
 
 
 def _nested(tokens: Sequence[Token], placeholder: str) -> _Items:
+    """Convert tokens to items, with a list for each pair of parentheses."""
     stack: list[_Items] = [[]]
     positions = count()
     for kind, text, _, _ in tokens:
@@ -130,15 +132,21 @@ def _split(items: _Items, *separators: str) -> list[_Items]:
     if items.count("CASE") != items.count("END"):  # SQLite allows END as a name
         return [items]
     parts: list[_Items] = [[]]
-    depth = betweens = 0
+    depth = 0  # of CASE and brackets
+    betweens = 0  # how many BETWEEN still wait for their AND
     for item in items:
-        depth += (item in ("CASE", "[")) - (item in ("END", "]"))
+        if item in ("CASE", "["):
+            depth += 1
+        elif item in ("END", "]"):
+            depth -= 1
         if not depth and item in separators and not (item == "AND" and betweens):
             parts.append([])
             continue
         parts[-1].append(item)
-        if not depth:
-            betweens = max(0, betweens + (item == "BETWEEN") - (item == "AND"))
+        if not depth and item == "BETWEEN":
+            betweens += 1
+        elif not depth and item == "AND" and betweens:
+            betweens -= 1
     return parts
 
 
@@ -167,11 +175,12 @@ def _joins(items: _Items) -> Iterator[tuple[_Items, _Items, bool]]:
     _require("," not in items)
     is_outer = False
     for part in _split(items, "JOIN"):
-        words = next((len(end) for end in (["LEFT", "OUTER"], ["LEFT"], ["INNER"]) if part[-len(end) :] == end), 0)
-        table, on = _cut(part[: len(part) - words], "ON")
+        # The words before JOIN say how the next table is joined.
+        next_join = next((kind for kind in _JOIN_KINDS if part[-len(kind) :] == kind), [])
+        table, on = _cut(part[: len(part) - len(next_join)], "ON")
         _require(not any(word in on for word in ("JOIN", "RIGHT", "FULL", "OUTER", "CROSS", "NATURAL", "LEFT")))
         yield table, on, is_outer
-        is_outer = bool(words) and part[-1] != "INNER"
+        is_outer = "LEFT" in next_join
 
 
 def _about(terms: Iterable[Equal | Either], source: int) -> Terms:
@@ -179,7 +188,8 @@ def _about(terms: Iterable[Equal | Either], source: int) -> Terms:
     found: list[Equal | Either] = []
     for term in terms:
         if isinstance(term, Equal):
-            found += [term] * (term.column.source == source)
+            if term.column.source == source:
+                found.append(term)
         elif all(branches := tuple(_about(branch, source) for branch in term.branches)):
             found.append(Either(branches))
     return tuple(found)
@@ -242,8 +252,11 @@ class _Parser:
         for source, (_, on, is_outer) in zip(sources, joins, strict=True):
             if source is not None:
                 self.terms[source] += _about([*common, *self._terms(on if is_outer else [], scope)], source)
-        result = result[1:] if result[:1] == ["DISTINCT"] else result
-        column = self._column(result[:3] if len(result) == 5 and result[3] == "AS" else result, scope)
+        if result[:1] == ["DISTINCT"]:
+            result = result[1:]
+        if len(result) == 5 and result[3] == "AS":  # table.column AS name
+            result = result[:3]
+        column = self._column(result, scope)
         return column if column and column.source in sources else None
 
     def _source(self, items: _Items, scope: _Scope) -> int | None:
@@ -288,8 +301,9 @@ class _Parser:
             case [_, ".", _, "IN", list() as listed] if column := self._column(items[:3], scope):
                 if result := self._results.get(id(listed)):
                     return (Equal(column, result),)
-                if listed and all(type(item) is int for item in listed[::2]) and all(x == "," for x in listed[1::2]):
-                    return (Equal(column, range(listed[0], listed[0] + len(listed[::2]))),)
+                values, separators = listed[::2], listed[1::2]
+                if values and all(type(item) is int for item in values) and all(item == "," for item in separators):
+                    return (Equal(column, range(values[0], values[0] + len(values))),)
         return ()
 
     def _equal(self, left: _Items, right: _Items, scope: _Scope) -> Terms:

@@ -44,11 +44,10 @@ def proved_columns(words: Words, target: TableSchema, find: FindTable) -> list[i
     if words.has(("DISTINCT",), ("ON",)) or words.has(("FOR",), ("UPDATE", "SHARE", "KEY", "NO")):
         return None
     starts = [position for position in range(len(words)) if words[position] == "(" and words[position + 1] == "SELECT"]
-    if not all(
-        _is_definite(Words(words.tokens[at + 1 : words.behind_parentheses(at) - 1]), words[at - 1], find)
-        for at in starts
-    ):
-        return None
+    for start in starts:
+        subquery = Words(words.tokens[start + 1 : words.behind_parentheses(start) - 1])
+        if not _is_deterministic(subquery, words[start - 1], find):
+            return None
     if words[0] == "UPDATE":
         assigned = _assigned(words, target)
         # Whether `SET position = position + 1` violates a unique index depends on the order.
@@ -70,7 +69,7 @@ def _assigned(words: Words, target: TableSchema) -> list[int] | None:
     return [positions[column] for column in named] if is_clear else None
 
 
-def _is_definite(query: Words, before: str, find: FindTable) -> bool:
+def _is_deterministic(query: Words, before: str, find: FindTable) -> bool:
     """Return whether a subquery gives its statement the same answer in any order. `before` is the word before it."""
     top = {query[position]: position for position in reversed(list(query.at_top()))}
     if before == "EXISTS":
@@ -83,21 +82,27 @@ def _is_definite(query: Words, before: str, find: FindTable) -> bool:
         return True
     if is_aggregate and "GROUP" not in top:
         return True
-    # It must select at most one row: FROM table alias WHERE alias.column = (value), as Django writes it.
-    at = top["FROM"]
-    if (
-        query[at + 3] != "WHERE"
-        or query.text(at + 4) != query.text(at + 2)
-        or (query[at + 5], query[at + 7]) != (".", "=")
-    ):
+    return _selects_one_row(query, top["FROM"], find, is_aggregate=is_aggregate)
+
+
+def _selects_one_row(query: Words, at: int, find: FindTable, *, is_aggregate: bool) -> bool:
+    """Return whether a subquery finds one row by its key, or one group by the column that it is grouped by.
+
+    From position `at`, it must read `FROM table alias WHERE alias.column = (value)`, as Django writes it.
+    """
+    table_at, alias_at, where_at, qualifier_at, dot_at, column_at, equals_at, value_at = range(at + 1, at + 9)
+    alias, column = query.text(alias_at), query.text(column_at)
+    if (query[where_at], query.text(qualifier_at), query[dot_at], query[equals_at]) != ("WHERE", alias, ".", "="):
         return False
-    column, end = query.text(at + 6), query.behind_parentheses(at + 8)
+    end = query.behind_parentheses(value_at)
     if is_aggregate:
-        grouping = ["group", "by", query.text(at + 2), ".", column]
-        return [query.text(end + n) for n in range(5)] == grouping and query[end + 5] in ("", "ORDER", "LIMIT")
-    table = find(name_at(query, at + 1))
-    is_key = table is not None and not table.hidden_key and [table.columns[n].lower() for n in table.key] == [column]
-    return is_key and end > at + 8 and (end == len(query) or query[end] in ("ORDER", "LIMIT"))
+        grouping = ["group", "by", alias, ".", column]
+        following = [query.text(end + offset) for offset in range(len(grouping))]
+        return following == grouping and query[end + len(grouping)] in ("", "ORDER", "LIMIT")
+    table = find(name_at(query, table_at))
+    if table is None or table.hidden_key or [table.columns[position].lower() for position in table.key] != [column]:
+        return False
+    return end > value_at and (end == len(query) or query[end] in ("ORDER", "LIMIT"))
 
 
 def name_at(words: Words, position: int) -> str:

@@ -50,7 +50,13 @@ _POSTGRESQL: Final = re.compile(
     re.DOTALL,
 )
 _UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would turn ß into SS
+_NESTING: Final = {"(": 1, ")": -1}
 _COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
+
+
+def nesting(word: str) -> int:
+    """Return by how much a word changes the depth of parentheses."""
+    return _NESTING.get(word, 0)
 
 
 def sqlite_tokens(sql: str) -> list[Token]:
@@ -64,15 +70,19 @@ def postgresql_tokens(sql: str) -> list[Token]:
 def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
     """Split `sql` into statements, keeping their comments. A BEGIN ATOMIC body or a rule's actions are not split."""
     parts: list[str] = []
-    start = depth = parentheses = 0
+    start = 0
+    blocks = 0  # how many BEGIN ATOMIC, and CASE inside them, still wait for their END
+    parentheses = 0
     before = ""
     is_empty = True
     for token in tokens:
         word = token.text if token.kind in (TokenKind.WORD, TokenKind.OTHER) else ""
-        depth += (before == "BEGIN" and word == "ATOMIC") or (depth > 0 and word == "CASE")
-        depth -= depth > 0 and word == "END"
-        parentheses += (word == "(") - (word == ")")
-        if word == ";" and not depth and parentheses <= 0:
+        if (before == "BEGIN" and word == "ATOMIC") or (blocks and word == "CASE"):
+            blocks += 1
+        elif blocks and word == "END":
+            blocks -= 1
+        parentheses += nesting(word)
+        if word == ";" and not blocks and parentheses <= 0:
             if not is_empty:
                 parts.append(sql[start : token.start])
             start, is_empty = token.stop, True
@@ -151,13 +161,12 @@ class Words(Sequence[str]):
         return self.find(*sequence) >= 0
 
     def at_top(self) -> Iterator[int]:
-        """Yield the positions that are outside all parentheses."""
+        """Yield the positions that are outside all parentheses, including those of the outermost opening ones."""
         depth = 0
         for position, word in enumerate(self._words):
-            depth -= word == ")"
             if not depth and word != ")":
                 yield position
-            depth += word == "("
+            depth += nesting(word)
 
     def main_keyword(self) -> int:
         """Return the position of the keyword that identifies the statement, after any common table expressions."""
@@ -199,17 +208,22 @@ class Words(Sequence[str]):
             return self.insert_target()[0]
         if self[keyword] not in ("UPDATE", "DELETE"):
             return ""
-        position = keyword + (2 if self[keyword] == "DELETE" else 3 if self[keyword + 1] == "OR" else 1)
+        position = keyword + 1
+        if self[keyword] == "DELETE":
+            position += 1  # FROM
+        elif self[position] == "OR":
+            position += 2  # OR REPLACE and the like
         while self[position + 1] == ".":
             position += 2
         return self.text(position)
 
     def behind_parentheses(self, position: int) -> int:
+        """Return the position after the parentheses that open here, or `position` itself if none do."""
         if self[position] != "(":
             return position
         depth = 0
         for inside in range(position, len(self)):
-            depth += (self[inside] == "(") - (self[inside] == ")")
+            depth += nesting(self[inside])
             if not depth:
                 return inside + 1
         return len(self)

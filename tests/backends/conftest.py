@@ -10,8 +10,8 @@ from django.db.backends.sqlite3._functions import register
 
 from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
+from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 
@@ -58,7 +58,7 @@ def contents(raw: sqlite3.Connection) -> dict[str, list]:
     found = {"": cursor.execute("SELECT type, name, sql FROM main.sqlite_master ORDER BY 1, 2").fetchall()}
     virtual_tables = Schema(raw).virtual_tables
     for name in virtual_tables.modules:
-        found[name] = sorted(answers(cursor.execute, virtual_tables, name), key=repr)
+        found[name] = sorted(read_virtual_table(cursor.execute, virtual_tables, name), key=repr)
     for kind, name, _ in found[""]:
         if kind == "table" and name not in virtual_tables:
             info = cursor.execute(f'PRAGMA main.table_xinfo("{name}")').fetchall()
@@ -127,8 +127,8 @@ class Database:
 @pytest.fixture(autouse=True)
 def no_pause_by_chance(monkeypatch):
     """On a busy machine, any transaction can be slow enough to be paused. test_pause.py sets its own limit."""
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 600.0)
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.IDLE_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 600.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.IDLE_LIMIT", 600.0)
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ LOW = (
     (step_builder, "PART_BYTES", 300),
     (fragments, "FRAGMENT_BYTES", 400),
     (spool, "IN_MEMORY", 200),
-    (references, "MAX_SUSPECTS", 1),
+    (references, "MAX_UNCHECKED", 1),
 )
 
 

@@ -5,8 +5,8 @@ from contextlib import nullcontext
 import pytest
 from django.db import transaction
 
-from raftlog.backends.sqlite3.capture import read_set
-from raftlog.backends.sqlite3.capture.read_set import Reads
+from raftlog.backends.sqlite3.optimistic import read_set
+from raftlog.backends.sqlite3.optimistic.read_set import Reads
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends.test_locked_rows import Room, make_hosts
 
@@ -18,7 +18,7 @@ BY_KEY = 'SELECT "room"."name" FROM "room" WHERE "room"."id" = %s'
 @pytest.mark.parametrize("make_hosts", ["sqlite3"], indirect=True)
 def test_many_lookups_conflict_only_with_their_rows_up_to_a_limit(make_hosts, monkeypatch, key, limit, conflicts):
     monkeypatch.setattr(read_set, "MAX_VERSIONED_ROWS", 50)
-    monkeypatch.setattr(read_set, "MAX_PACKED_BYTES", limit)
+    monkeypatch.setattr(read_set, "MAX_ENCODED_BYTES", limit)
     first, second = make_hosts()
     with pytest.raises(TransactionConflict) if conflicts else nullcontext(), transaction.atomic(first.name):
         for looked_up in range(2, 600):
@@ -41,7 +41,7 @@ def test_many_changed_rows_do_not_conflict_with_other_rows_or_tables(make_hosts)
 
 
 def test_the_memory_of_a_read_set_is_bounded(monkeypatch):
-    monkeypatch.setattr(read_set, "MAX_PACKED_BYTES", 50_000)
+    monkeypatch.setattr(read_set, "MAX_ENCODED_BYTES", 50_000)
     reads = Reads()
     for key in range(100_000):
         reads.rows["room", (key,)] = None

@@ -10,7 +10,7 @@ import pytest
 from django.db import transaction
 from django.db.models import Count, Exists, Max, OuterRef, Q
 
-from raftlog.backends.sqlite3.sql.lookups import MAX_FOLLOWED
+from raftlog.backends.sqlite3.optimistic.lookups import MAX_FOLLOWED
 from tests.backends.tickets import Doc, Link, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
 fresh = count(100)

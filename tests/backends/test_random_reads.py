@@ -17,8 +17,8 @@ from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.models import Case, Count, Exists, F, FilteredRelation, Max, OuterRef, Q, Subquery, When
 
 from raftlog.apply.transactions.versions import WrittenValues
+from raftlog.backends.sqlite3.optimistic import lookups
 from raftlog.backends.sqlite3.schema import table_schema as schema
-from raftlog.backends.sqlite3.sql import lookups
 from raftlog.sql import conditions
 from tests.backends.tickets import Link, Person, Tag, Team, Ticket, race, two_hosts
 from tests.seeds import seeds

@@ -138,7 +138,7 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
         raw.cursor.execute("DROP TRIGGER now")
-    monkeypatch.setattr(sqlite_checks, "cannot_replay_virtual", lambda: "needs Python 3.12")
+    monkeypatch.setattr(sqlite_checks, "why_no_virtual_tables", lambda: "needs Python 3.12")
     [message] = run_checks()
     assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
     monkeypatch.setattr(sqlite_checks, "can_switch_triggers_off", lambda: False)

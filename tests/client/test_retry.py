@@ -21,9 +21,9 @@ from rest_framework.decorators import api_view
 
 from raftlog import retry_on_conflict
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.client import effects
 from raftlog.client.effects import Effects
+from raftlog.client.node_log import use_log
 from raftlog.exceptions.database import TransactionConflict
 
 ALIAS = "replicated"
@@ -32,7 +32,6 @@ ALIAS = "replicated"
 class ConflictingLog:
     """The next `left` commits end in a conflict. Later ones reach the real log."""
 
-    is_inline = True
     timeout = 0.0
 
     def __init__(self, log, left):
@@ -462,10 +461,11 @@ def write_locks(database):
     database.run("INSERT INTO worded VALUES ('w', 1)")
 
     def make(conflicts=0):
-        local = database.local_transaction
-        local.log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
-        local.cluster = TransactionWriteLock(local.log, local.lock_timeout)
-        return local.log.events
+        log = WriteLockLog(database.log, [ApplyStatus.CONFLICT] * conflicts)
+        database.connection.close()  # a connection keeps the log that it was opened with
+        use_log(ALIAS, log)
+        database.connection.ensure_connection()
+        return log.events
 
     return make
 

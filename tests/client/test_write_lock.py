@@ -137,7 +137,7 @@ def test_a_write_lock_is_renewed_while_it_is_held_and_the_renewer_ends(node, mon
 @pytest.mark.parametrize("then", ["SELECT 1", ""], ids=["statement", "commit"])
 def test_a_lost_lock_frees_the_host_and_fails_the_next_statement(node, monkeypatch, is_noticed_by_renewer, then):
     monkeypatch.setattr(cluster_write_locks, "RENEWED_EVERY" if is_noticed_by_renewer else "TRUSTED_FOR", 0.0)
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 0.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 0.0)
     before = len(node.proposed)
     with pytest.raises(WriteLockLost, match="another has it"), transaction.atomic():  # noqa: PT012 (one block)
         run("UPDATE t SET b = b + 1")
@@ -158,7 +158,9 @@ def test_a_lock_that_is_lost_during_the_commit_is_named_as_the_cause_of_the_conf
 
 
 def test_the_write_lock_of_a_connection_that_nobody_closed_is_released(node, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 0.0)  # the watchdog lets go of it then
+    monkeypatch.setattr(
+        "raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 0.0
+    )  # the watchdog lets go of it then
 
     def work():
         with connections["default"].copy().cursor() as cursor:
@@ -177,7 +179,7 @@ def test_a_forked_child_does_not_release_its_parents_write_lock(node):
         pid = os.fork()
         if not pid:
             try:
-                connections["default"].local_transaction.cluster.release()
+                connections["default"].local_transaction.cluster_lock.release()
                 os._exit(0 if node.released == [] else 1)
             finally:
                 os._exit(2)

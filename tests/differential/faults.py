@@ -15,8 +15,8 @@ from raftlog.backends.postgresql import interceptor as postgresql_control
 from raftlog.backends.postgresql.apply import applier as postgresql_applier
 from raftlog.backends.postgresql.capture import settings as postgresql_settings
 from raftlog.backends.postgresql.schema import altering as postgresql_altering
-from raftlog.backends.sqlite3.apply import entry as sqlite_entry
-from raftlog.backends.sqlite3.locks import pause
+from raftlog.backends.sqlite3.apply import project_triggers
+from raftlog.backends.sqlite3.optimistic import pause
 from raftlog.backends.sqlite3.schema import altering as sqlite_altering
 from tests.simulation.mutation import Patch, patched
 
@@ -74,7 +74,7 @@ def _comment_hides_the_keyword() -> list[Patch]:
 )
 def _hosts_compute_values() -> list[Patch]:
     return [
-        (sqlite_altering.Altering, "dry_run", lambda self, write_set, unread, kept, *, applies_inline: APPLIED),
+        (sqlite_altering.AlteredTables, "dry_run", lambda self, write_set, tables: APPLIED),
         (postgresql_altering.Altering, "_computes", lambda self, words: False),
         (postgresql_altering.TableRows, "is_small", lambda self, table: False),  # whose rows the entry would carry
     ]
@@ -85,7 +85,7 @@ def _triggers_fire_again() -> list[Patch]:
     enter = postgresql_applier._ENTER.replace("session_replication_role = replica", "session_replication_role = origin")
     return [
         (postgresql_applier, "_ENTER", enter),
-        (sqlite_entry, "switch_triggers", lambda connection, *, on: None),
+        (project_triggers, "switch_triggers", lambda connection, *, on: None),
     ]
 
 

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import is_replicated, quoted
+from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.backends.sqlite3.virtual_contents import answers
 
 # The columns of a search table, and of the list of its words. Those that begin with `any` hold a row's key.
 SEARCH: Final = (["any", "mark"], ["word", "any", "column", "place"])
@@ -48,7 +48,7 @@ def of_sqlite(raw: sqlite3.Connection) -> Picture:
         if kind == "table" and name not in virtual_tables:
             picture.tables[name] = _table_of_sqlite(cursor, name)
     for name in virtual_tables.modules:
-        found = list(answers(cursor.execute, virtual_tables, name))
+        found = list(read_virtual_table(cursor.execute, virtual_tables, name))
         for columns in SEARCH:
             rows = [row for row in found if len(row) == len(columns)]
             picture.tables[f"{name} {columns[-1]}"] = Table(columns, rows)

@@ -169,7 +169,7 @@ class Raftlog(Side):
         local = connections[alias].local_transaction
         has_lock = any(isinstance(change, Replay) for change in local.capture.sink.changes)  # it is never paused then
         if local.state is State.WRITING and not has_lock:
-            local.pausing.pause()
+            local.pause()
 
     def raw(self) -> list[Any]:
         """The connections on which the hosts apply."""

@@ -7,7 +7,7 @@ import sysconfig
 
 import pytest
 
-from raftlog.backends.sqlite3.contents import differences, read_contents
+from raftlog.backends.sqlite3.inspection.contents import differences, read_contents
 from raftlog.exceptions import RaftlogError
 from tests import services
 from tests.hosts import HostCluster

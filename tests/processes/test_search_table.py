@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.backends.sqlite3.contents import differences, read_contents
+from raftlog.backends.sqlite3.inspection.contents import differences, read_contents
 from raftlog.exceptions import RaftlogError
 from tests.hosts import HostCluster
 

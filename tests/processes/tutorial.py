@@ -18,8 +18,8 @@ from contextlib import closing
 from pathlib import Path
 
 from raftlog.backends.sqlite3.apply.applier import scan
+from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.testing.processes import ending_with_caller, free_ports
 from tests.startup import STARTUP
 from tests.waiting import wait_until
@@ -239,7 +239,7 @@ class Tutorial:
             schema = raw.execute("SELECT type, name, sql FROM sqlite_master ORDER BY 1, 2").fetchall()
             known = Schema(raw)
             virtual_tables = [
-                sorted(answers(raw.execute, known.virtual_tables, name), key=repr)
+                sorted(read_virtual_table(raw.execute, known.virtual_tables, name), key=repr)
                 for name in known.virtual_tables.modules
             ]
             counters = raw.execute("SELECT * FROM sqlite_sequence ORDER BY 1").fetchall()

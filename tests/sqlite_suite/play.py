@@ -107,8 +107,8 @@ class Player:
         """A transaction without the write lock may be paused and redone at any time. Here, it always is."""
         transaction = connections[OURS].local_transaction
         with transaction.lock:
-            if transaction.state is State.WRITING and not transaction.cluster.is_requested:
-                transaction.pausing.pause()
+            if transaction.state is State.WRITING and transaction.cluster_lock.is_optimistic:
+                transaction.pause()
 
     def _start_over(self):
         self._roll_back()

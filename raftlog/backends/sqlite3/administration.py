@@ -12,17 +12,14 @@ from typing import Final
 from raftlog.apply.administration import Administration, Query
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
-from raftlog.backends.sqlite3.own_connection import connect
+from raftlog.backends.sqlite3.connection.side import connect
 from raftlog.operations.backup.empty import path_aside, rename_aside
 from raftlog.raft.log.access import adopt_database
+from raftlog.sql.files import load_sql
 
 MAX_PROBLEMS: Final = 20  # that each integrity check reports
 
-_PROJECT_TABLES: Final = rf"""
-SELECT 'main', name FROM sqlite_master
-WHERE type = 'table' AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name NOT IN ({OWN_TABLES_SQL})
-    AND sql NOT LIKE 'CREATE VIRTUAL TABLE%'
-ORDER BY name"""
+_SQL: Final = load_sql(__name__, own_tables=OWN_TABLES_SQL)
 
 
 class DatabaseAdministration(Administration):
@@ -40,7 +37,7 @@ class DatabaseAdministration(Administration):
 
     @contextmanager
     def querying(self) -> Iterator[Query]:
-        if not self._path.exists():  # or the database is in memory
+        if not self._path.exists():  # the node has not created it yet, or the database is in memory
             yield lambda sql: []
             return
         # Only a writable connection can roll back the journal that a killed process has left.
@@ -49,7 +46,7 @@ class DatabaseAdministration(Administration):
             yield lambda sql: raw.execute(sql).fetchall()
 
     def project_tables(self, query: Query) -> list[tuple[str, str]]:
-        return [(schema, name) for schema, name in query(_PROJECT_TABLES)]
+        return [(schema, name) for schema, name in query(_SQL["project_tables"])]
 
     def own_schemas(self, query: Query) -> list[str]:
         return ["main"] if query("SELECT 1 FROM sqlite_master WHERE name = 'raftlog_appliedindex'") else []
@@ -60,7 +57,7 @@ class DatabaseAdministration(Administration):
             return bool(cursor.fetchone()[0])
 
     def check_integrity(self) -> tuple[str, list[str]]:
-        """This uses a separate read-only connection, so that writers are not blocked."""
+        """Run SQLite's checks on a separate read-only connection, so that writers are not blocked."""
         with self.connection.wrap_database_errors, closing(connect(self.alias, self._path, "ro")) as raw:
             rows = raw.execute(f"PRAGMA integrity_check({MAX_PROBLEMS})").fetchall()
             problems = [f"integrity_check: {text}" for (text,) in rows if text != "ok"]
@@ -91,19 +88,20 @@ class DatabaseAdministration(Administration):
         """
         self.connection.close()
         path = self._path.absolute()
-        kept, exists = path_aside(path, stamp), path.exists()
+        new_path = path_aside(path, stamp)
+        exists = path.exists()
         for suffix in ("-wal", "-journal"):
             with suppress(FileNotFoundError):
-                os.link(f"{path}{suffix}", f"{kept}{suffix}")
+                os.link(f"{path}{suffix}", f"{new_path}{suffix}")
         if exists:
-            rename_aside(path, kept)
+            rename_aside(path, new_path)
         for suffix in ("-wal", "-shm", "-journal"):
             Path(f"{path}{suffix}").unlink(missing_ok=True)
             with suppress(OSError):
-                os.chmod(f"{kept}{suffix}", 0o600)
+                os.chmod(f"{new_path}{suffix}", 0o600)
         with suppress(OSError):  # a file of another user keeps the mode that it had as the database
-            kept.chmod(0o600)
-        return [f"{path} is now {kept}"] if exists else []
+            new_path.chmod(0o600)
+        return [f"{path} is now {new_path}"] if exists else []
 
     def preserve(self, data_dir: Path, stamp: str) -> list[str]:
         return self.move_aside(data_dir, stamp)

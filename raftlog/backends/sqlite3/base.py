@@ -14,18 +14,21 @@ from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
 from raftlog.backends.sqlite3.apply.apply_port import ApplyPort
 from raftlog.backends.sqlite3.apply.deferred_keys import DeferredKeyGuard
-from raftlog.backends.sqlite3.connection import Connection, Cursor
-from raftlog.backends.sqlite3.db_config import has_open_transaction
-from raftlog.backends.sqlite3.file import FILLING, DatabaseFile, is_complete, opened
+from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.connection.file import FILLING, DatabaseFile, is_complete, open_existing
+from raftlog.backends.sqlite3.connection.raw import Connection, Cursor
+from raftlog.backends.sqlite3.connection.side import SideConnection
+from raftlog.backends.sqlite3.forking import transactions, wrappers
+from raftlog.backends.sqlite3.inline import InlineTransaction
+from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
-from raftlog.backends.sqlite3.locks.connection_lock import gate
-from raftlog.backends.sqlite3.locks.forking import transactions, wrappers
+from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
-from raftlog.backends.sqlite3.own_connection import SideConnection
-from raftlog.backends.sqlite3.reading import TableReader
+from raftlog.backends.sqlite3.optimistic.key_allocation import automatic_keys
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
+from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import DatabaseLocked, TransactionConflict, TransactionNotProposed
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
@@ -66,14 +69,15 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         super().connect()
         wrappers.add(self)
         # Settings made by signal handlers and init_command do not count, because every connection gets them.
-        self.connection.transaction.has_own_settings = False
+        self.connection.has_own_settings = False
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
         while not self._makes_file and (transaction := idle_pool.take(self._opened_with)) is not None:
-            if not (transaction.has_lost_its_file() or transaction.has_own_settings):  # set after Django's close()
+            # The application may have kept the raw connection, and changed its settings after Django's close().
+            if not transaction.has_lost_its_file() and transaction.is_reusable():
                 return transaction.connection
             transaction.close()
         new: Connection = super().get_new_connection(conn_params)
@@ -82,35 +86,34 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _close(self) -> None:
         """Keep the raw connection open for reuse if it is as good as a new one (see idle_pool.py)."""
-        transaction: Transaction | None = self.connection and self.connection.transaction
         is_unusable = self._makes_file or self.in_atomic_block or self.errors_occurred
-        # A test database, whose log holds the write lock, is deleted after close().
-        if transaction is None or is_unusable or transaction.has_own_settings or transaction.log.is_inline:
+        if self.connection is None or is_unusable or not self.local_transaction.is_reusable():
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:
-            transaction.prepare_for_reuse()
-        idle_pool.keep(self._opened_with, transaction)
+            self.local_transaction.prepare_for_reuse()
+        idle_pool.put(self._opened_with, self.local_transaction)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()
         log = log_for(self.alias)
         path = "" if in_memory or str(self.settings_dict["NAME"]).startswith("file:") else self._path
         # Unlike the stock backend, only the node may create a missing file (rule: installed snapshots).
-        if path and (self._makes_file or log.is_inline):
+        if path and self._makes_file:
             make_database(path)
         elif path and not is_complete(path):
             log.make_database(path)
-        with gate:
+        with fork_lock:
             if path:
-                connection, file = opened(path, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
+                connection, file = open_existing(path, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
             else:
                 connection, file = Connection(*args, **kwargs), DatabaseFile("")
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
-            transaction = Transaction(connection, write_lock, log, file, max_bytes=max_transaction_bytes())
-            connection.transaction, connection.interceptor = transaction, ProposingInterceptor(transaction, self.alias)
+            transaction_class = InlineTransaction if isinstance(log, InlineLog) else Transaction
+            transaction = transaction_class(connection, write_lock, log, file, max_transaction_bytes())
+            connection.attach(transaction, ProposingInterceptor(transaction, self.alias))
             transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)
         return connection
@@ -133,7 +136,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _cursor(self, name: str | None = None) -> Any:
         forks.notice()
         if self.connection is not None and self.connection.interceptor.must_reconnect():
-            self.close()  # and open the new file
+            self.close()  # super() then opens the new file
         return super()._cursor(name)  # type: ignore[misc]
 
     def create_cursor(self, name: str | None = None) -> Cursor:
@@ -144,7 +147,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         """In a forked child, close the inherited connection unless it has an open transaction."""
         if self.connection is None or self.in_atomic_block or self.is_in_memory_db():
             return
-        if self.connection.transaction.state is State.IDLE:
+        if self.local_transaction.state is State.IDLE:
             self.fetch_open_results()
             super()._close()  # type: ignore[misc]
             self.connection = None
@@ -186,20 +189,29 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return str(Path(str(self.settings_dict["NAME"])).absolute())
 
     def enable_constraint_checking(self) -> None:
-        """This follows the commit of a migration, which must not seem to have failed because there is no leader now."""
+        """Enable foreign keys without waiting for a leader.
+
+        Django calls this after a migration has committed, so an error here would make it seem to have failed.
+        """
         with local_reads():
             super().enable_constraint_checking()
 
     def check_constraints(self, table_names: Any = None) -> None:
         """A schema editor checks only the foreign keys that it may have broken, instead of reading every table."""
-        transaction = self.connection and self.local_transaction
-        if table_names is None and transaction and transaction.unchecked is not None:
-            with transaction.internal():
-                schema = transaction.capture.schema
-                schema.forget()
-                children = {key.table for name in transaction.unchecked for key in schema.referring_to(name)}
-                table_names = sorted((transaction.unchecked | children).intersection(schema.table_names()))
+        if table_names is None and self.connection is not None:
+            table_names = self._tables_that_may_violate_keys()
         super().check_constraints(table_names)
+
+    def _tables_that_may_violate_keys(self) -> list[str] | None:
+        """Return the tables that the open schema editor has changed and their children, or None without an editor."""
+        transaction = self.local_transaction
+        if (changed := transaction.tables_to_check) is None:
+            return None
+        with transaction.internal():
+            schema = transaction.capture.schema
+            schema.forget()
+            children = {key.table for name in changed for key in schema.referring_to(name)}
+            return sorted((changed | children).intersection(schema.table_names()))
 
     def table_reader(self) -> TableReader:
         return TableReader(self.alias, Path(self._path))
@@ -208,15 +220,21 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         """Return primary keys for rows that are about to be inserted, or None to let the database assign them."""
         self.ensure_connection()
         with self.wrap_database_errors:
-            return self.local_transaction.automatic_keys(table, count)
+            return automatic_keys(self.local_transaction, table, count)
 
     def rule_out_conflicts(self) -> None:
-        if self.connection is not None:
-            self.local_transaction.take_write_lock()
+        """Take the cluster's write lock now if the transaction has written without it."""
+        if self.connection is None:
+            return
+        transaction = self.local_transaction
+        with transaction.lock:
+            if transaction.state in (State.WRITING, State.PAUSED):
+                transaction.write_under_lock()
+            transaction.raise_if_dead()
 
     def fetch_open_results(self) -> None:
         if self.connection is not None:
-            self.connection.transaction.read_ahead()
+            self.local_transaction.read_ahead()
 
     @contextlib.contextmanager
     def replaying(self) -> Iterator[None]:

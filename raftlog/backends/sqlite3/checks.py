@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Any, Final
 
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off, why_no_virtual_tables
 from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
 from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
 from raftlog.backends.sqlite3.sql import pragmas
@@ -24,7 +24,8 @@ def find_in_options(connection: Any) -> Iterator[tuple[str, str, str]]:
     """E016, E017: OPTIONS, and the version of SQLite."""
     alias, options = connection.alias, connection.settings_dict["OPTIONS"]
     for name, value in PRAGMA_SETTING.findall(str(options.get("init_command", "")).lower()):
-        if pragmas.refusal(name, value) or value not in CONNECTION_DEFAULTS.get(name, [value]):
+        changes_default = name in CONNECTION_DEFAULTS and value not in CONNECTION_DEFAULTS[name]
+        if pragmas.refusal(name, value) or changes_default:
             message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."
             yield "E016", message, "Remove that statement, because replication depends on this setting."
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
@@ -46,9 +47,9 @@ def find_in_schema(connection: Any) -> Iterator[tuple[str, str, str]]:
         found = cursor.fetchall()
         virtual_tables = read_virtual_tables(lambda sql: cursor.execute(sql).fetchall())
     for kind, name in found:
-        if (lack := cannot_replay_virtual()) and (kind == "table" or not can_switch_triggers_off()):
+        if (reason := why_no_virtual_tables()) and (kind == "table" or not can_switch_triggers_off()):
             described = "virtual table" if kind == "table" else kind
-            message = f"DATABASES[{alias!r}] has the {described} {name}, which {lack}."
+            message = f"DATABASES[{alias!r}] has the {described} {name}, which {reason}."
             yield "E019", message, "Alternatively, drop it and do its work in the application."
     for reason in virtual_tables.refused.values():
         yield "E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", FILL_OTHERWISE

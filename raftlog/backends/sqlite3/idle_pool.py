@@ -13,40 +13,40 @@ from __future__ import annotations
 import atexit
 from typing import Final
 
-from raftlog.backends.sqlite3.locks.connection_lock import gate
+from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
 from raftlog.backends.sqlite3.transaction import Transaction
 
-MAX_KEPT: Final = 16  # for all databases together
+MAX_IDLE: Final = 16  # for all databases together
 
-# Idle connections and their settings, newest last. Hold the gate to change it, except in a single-threaded child.
-_kept: list[tuple[object, Transaction]] = []
+# Idle connections and their settings, newest last. Hold `fork_lock` to change it, except in a forked child.
+_idle: list[tuple[object, Transaction]] = []
 
 
-def keep(settings: object, transaction: Transaction) -> None:
+def put(settings: object, transaction: Transaction) -> None:
     """Add a connection to the pool, and close the oldest one if the pool is full."""
-    with gate:
-        _kept.append((settings, transaction))
-    close_all(but=MAX_KEPT)
+    with fork_lock:
+        _idle.append((settings, transaction))
+    close_all(but=MAX_IDLE)
 
 
 def take(settings: object) -> Transaction | None:
     """Remove and return a connection that was opened with the same settings, or None if there is none."""
-    with gate:
-        for position in reversed(range(len(_kept))):
-            if _kept[position][0] == settings:
-                return _kept.pop(position)[1]
+    with fork_lock:
+        for position in reversed(range(len(_idle))):
+            if _idle[position][0] == settings:
+                return _idle.pop(position)[1]
     return None
 
 
 @atexit.register
 def close_all(but: int = 0) -> None:
     """Close all but the newest `but` connections. Closing a database's last one empties its write-ahead log."""
-    with gate:
-        surplus = [_kept.pop(0) for _ in range(len(_kept) - but)]
+    with fork_lock:
+        surplus = [_idle.pop(0) for _ in range(len(_idle) - but)]
     for _, transaction in surplus:
         transaction.close()
 
 
 def forked() -> None:
     """Forget the connections in a forked child, which has closed its copies of them."""
-    _kept.clear()
+    _idle.clear()

@@ -17,14 +17,18 @@ from typing import Any, Final
 
 from raftlog.apply.applying import is_applying, runs_command
 from raftlog.backends.sqlite3 import upkeep
-from raftlog.backends.sqlite3.capture.fast_insert import FastInsert
-from raftlog.backends.sqlite3.capture.writer import Writer
-from raftlog.backends.sqlite3.connection import GuardedCursor
+from raftlog.backends.sqlite3.autocommit import run_in_autocommit
+from raftlog.backends.sqlite3.connection.raw import GuardedCursor
+from raftlog.backends.sqlite3.optimistic.fast_insert import FastInsert
 from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
+from raftlog.backends.sqlite3.sql.read_tables import ReadTables
 from raftlog.backends.sqlite3.sql.statements import StatementInfo, describe
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.transaction import State
 from raftlog.exceptions.database import NotReplicable
+from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.table_marks import EVERYTHING
 from raftlog.sql.statements import StatementKind
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
@@ -37,6 +41,10 @@ _ACTIONS: Final = {
     StatementKind.RELEASE: (sqlite3.SQLITE_SAVEPOINT, "RELEASE"),
     StatementKind.ROLLBACK_TO: (sqlite3.SQLITE_SAVEPOINT, "ROLLBACK"),
 }
+_ENDS_TRANSACTION: Final = (
+    "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make changes inside "
+    "the command, without ending the transaction"
+)
 
 
 class StatementInterceptor(ABC):
@@ -61,17 +69,12 @@ class StatementInterceptor(ABC):
         transaction, kind = self.transaction, info.kind
         if kind is StatementKind.OTHER:  # perhaps a PRAGMA
             sql = self._before_pragma(sql, info)
-        if kind in _ACTIONS and not transaction.connection.callbacks.announce(
-            sql, *_ACTIONS[kind], info.savepoint or None
-        ):
-            return
+        if kind in _ACTIONS:
+            action, operation = _ACTIONS[kind]
+            if not transaction.connection.callbacks.announce(sql, action, operation, info.savepoint or None):
+                return  # the application's authorizer ignores the statement
         if kind is StatementKind.MAINTENANCE:
-            if transaction.connection.callbacks.authorizer is not None:
-                raise NotReplicable(
-                    f"{info.word} runs on other connections, which this one's authorizer cannot control. "
-                    "Call set_authorizer(None) first"
-                )
-            upkeep.run(transaction, self.alias, cursor, info, parameters, self._is_in_node())
+            self._maintain(cursor, parameters, info)
         elif self.replays_next or kind is StatementKind.SCHEMA:
             self._schema(cursor, sql, parameters, info)
         elif kind is StatementKind.READ or kind is StatementKind.OTHER:
@@ -88,22 +91,32 @@ class StatementInterceptor(ABC):
         else:
             transaction.savepoint(kind, info.savepoint)
 
+    def _maintain(self, cursor: GuardedCursor, parameters: Any, info: StatementInfo) -> None:
+        if self.transaction.connection.callbacks.authorizer is not None:
+            raise NotReplicable(
+                f"{info.word} runs on other connections, which this one's authorizer cannot control. "
+                "Call set_authorizer(None) first"
+            )
+        upkeep.run(self.transaction, self.alias, cursor, info, parameters, in_node=self._is_in_node())
+
     def _begin_or_end(self, info: StatementInfo) -> None:
         is_open = self.transaction.state is not State.IDLE
         if info.kind is StatementKind.BEGIN:
             if is_open:
                 raise sqlite3.OperationalError("cannot start a transaction within a transaction")
             self._begin(info)
-        elif is_open:
-            (self.commit if info.kind is StatementKind.COMMIT else self.rollback)()
-        else:
+        elif not is_open:
             raise sqlite3.OperationalError(f"cannot {info.kind.value} - no transaction is active")
+        elif info.kind is StatementKind.COMMIT:
+            self.commit()
+        else:
+            self.rollback()
 
     def _before_pragma(self, sql: str, info: StatementInfo) -> str:
         """Prepare the connection for a PRAGMA, and return the statement to run."""
         transaction = self.transaction
         transaction.database.forget_pragmas()
-        transaction.has_own_settings = True
+        transaction.connection.has_own_settings = True
         # Unlike a PRAGMA, a SELECT makes SQLite notice that the node has changed the schema.
         transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")
         if info.sets_temp_store:
@@ -114,17 +127,17 @@ class StatementInterceptor(ABC):
                 transaction.capture.drop_all()
         return sql
 
-    def executemany(self, cursor: GuardedCursor, sql: str, rows: list[Any]) -> None:
+    def executemany(self, cursor: GuardedCursor, sql: str, parameter_sets: list[Any]) -> None:
         transaction = self.transaction
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
         with transaction.lock:
             transaction.before_statement(info)
             if info.kind is StatementKind.WRITE:
-                self._write(cursor, rows, info, is_many=True)
+                self._write(cursor, parameter_sets, info, is_many=True)
             else:
                 transaction.authorizer.preparing = info
-                cursor.run_many(sql, rows)
+                cursor.run_many(sql, parameter_sets)
 
     def _describe(self, sql: str) -> StatementInfo:
         try:
@@ -141,10 +154,11 @@ class StatementInterceptor(ABC):
         """Wrap a method of the connection that reads the database without a statement. It may read any table."""
         transaction = self.transaction
         with transaction.lock:
-            transaction.connection.execute("SELECT 1 FROM main.sqlite_master LIMIT 0").fetchall()  # fresh, and resumed
+            # Like any query, this one waits until the host is up to date, and resumes a paused transaction.
+            transaction.connection.execute("SELECT 1 FROM main.sqlite_master LIMIT 0").fetchall()
             with transaction.internal():
                 if transaction.state is not State.IDLE:
-                    transaction.read_set.add_all_tables()
+                    transaction.dependencies.read_set.add_all_tables()
                 yield
 
     def commit(self) -> None:
@@ -152,6 +166,10 @@ class StatementInterceptor(ABC):
 
     def rollback(self) -> None:
         self.transaction.rollback()
+
+    def close(self) -> None:
+        self.transaction.rollback()
+        self.transaction.close()
 
     @abstractmethod
     def must_reconnect(self) -> bool:
@@ -167,7 +185,9 @@ class StatementInterceptor(ABC):
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None: ...
 
     @abstractmethod
-    def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None: ...
+    def _write(
+        self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool
+    ) -> None: ...
 
     @abstractmethod
     def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
@@ -177,16 +197,21 @@ class StatementInterceptor(ABC):
 class ProposingInterceptor(StatementInterceptor):
     """Runs an application's statements. Reads wait until they are fresh, and a commit proposes the changes."""
 
+    def __init__(self, transaction: Transaction, alias: str) -> None:
+        super().__init__(transaction, alias)
+        self._read_tables = ReadTables(transaction.cursor)
+
     def _execute(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         transaction, kind = self.transaction, info.kind
-        # A schema editor runs a PRAGMA after its commit. A lock that is lost by then has undone nothing.
+        # A schema editor runs a PRAGMA after its commit. If it has lost the lock by then, its changes are still
+        # committed, so the PRAGMA must not raise WriteLockLost.
         needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
         if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
             transaction.before_statement(info)
         if kind is StatementKind.WRITE or kind is StatementKind.SCHEMA:
             transaction.connection.refuse_open_blob()
         if kind is StatementKind.WRITE and (keys := self.fast_insert.add(sql, parameters)):
-            cursor.inserted(keys)
+            cursor.set_inserted_keys(keys)
             transaction.connection.counted_changes += len(keys)
         else:
             super()._execute(cursor, sql, parameters, info)
@@ -198,7 +223,7 @@ class ProposingInterceptor(StatementInterceptor):
         return self.transaction.belongs_to_node
 
     def _begin(self, info: StatementInfo) -> None:
-        self.transaction.begin(locks_at_once=info.locks_at_once)
+        self.transaction.begin(is_immediate=info.is_immediate)
 
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         """Run a statement that appears not to write. It still may: SpatiaLite's functions change the schema."""
@@ -208,7 +233,7 @@ class ProposingInterceptor(StatementInterceptor):
             # Even for a PRAGMA, because Django expects `foreign_keys = OFF` to have no effect in a transaction.
             transaction.open_snapshot()
         else:
-            transaction.wait_until_fresh(partial(transaction.marks_of_query, info))
+            transaction.wait_until_fresh(partial(self._marks_of_query, info))
         authorizer = transaction.authorizer
         authorizer.preparing = info
         failure = self._failure_of(cursor, sql, parameters)
@@ -219,12 +244,29 @@ class ProposingInterceptor(StatementInterceptor):
             self._schema(cursor, sql, parameters, info)
         elif failure is not None:
             self._writer.fail(failure, info)
-        if transaction.state is not State.IDLE and info.kind is StatementKind.READ:
-            transaction.read_set.add(info, parameters)
-        elif info.kind is StatementKind.READ:
-            transaction.after_query_alone()
-        elif transaction.state is not State.IDLE or "defer_foreign_keys" in sql.lower():
-            transaction.after_pragma()
+        self._after_read(sql, parameters, info)
+
+    def _after_read(self, sql: str, parameters: Any, info: StatementInfo) -> None:
+        transaction = self.transaction
+        is_in_transaction = transaction.state is not State.IDLE
+        if info.kind is not StatementKind.READ:  # a PRAGMA
+            if is_in_transaction or "defer_foreign_keys" in sql.lower():
+                with transaction.internal():
+                    [(is_deferred,)] = transaction.cursor.execute("PRAGMA defer_foreign_keys").fetchall()
+                transaction.sqlite.defers_foreign_keys = bool(is_deferred)
+        elif is_in_transaction:
+            transaction.dependencies.read_set.add(info, parameters)
+        else:  # a query in autocommit mode is a transaction, at whose end SQLite resets PRAGMA defer_foreign_keys
+            transaction.sqlite.defers_foreign_keys = False
+
+    def _marks_of_query(self, info: StatementInfo, lease: Lease) -> int:
+        """See freshness.ReadTables. A function of the application or of an extension may read any table."""
+        connection = self.transaction.connection
+        calls_code = connection.has_extensions or not connection.function_names.isdisjoint(info.names)
+        if calls_code or info.kind is not StatementKind.READ:
+            return EVERYTHING
+        with self.transaction.internal():
+            return self._read_tables.marks(info.names)
 
     def _failure_of(self, cursor: GuardedCursor, sql: str, parameters: Any) -> sqlite3.Error | None:
         self.transaction.authorizer.refusal = ""
@@ -244,14 +286,26 @@ class ProposingInterceptor(StatementInterceptor):
             )
         return transaction.authorizer.virtual_tables != known
 
-    def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
-        self._writer.write(cursor, runs, info, is_many=is_many)
-        self.transaction.connection.counted_changes += self._writer.changed
+    def _write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        self._writer.write(cursor, parameter_sets, info, is_many=is_many)
+        self.transaction.connection.counted_changes += self._writer.changed_rows
 
     def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
-        transaction = self.transaction
+        """Run the statement under the schema lock."""
+        transaction, cluster_lock = self.transaction, self.transaction.cluster_lock
         transaction.raise_if_dead()
-        transaction.replay_in_entry(partial(self._writer.replay, cursor, sql, parameters, info, transaction.die))
+        run = partial(self._writer.replay, cursor, sql, parameters, info, undo=transaction.die)
+        if not transaction.in_autocommit:
+            transaction.write_under_lock(is_schema_lock=True)
+            run()
+        elif not cluster_lock.is_optimistic:  # for example, a schema editor has taken the lock
+            run_in_autocommit(transaction, run)
+        else:
+            cluster_lock.lock_schema()
+            try:
+                run_in_autocommit(transaction, run)
+            finally:
+                cluster_lock.unlock_schema()
 
 
 class ApplyingInterceptor(StatementInterceptor):
@@ -277,25 +331,26 @@ class ApplyingInterceptor(StatementInterceptor):
         with self.transaction.internal():
             cursor.run(sql, parameters)
 
-    def _write(self, cursor: GuardedCursor, runs: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def _write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
         transaction = self.transaction
         transaction.raise_if_dead()
-        is_alone = transaction.in_autocommit
+        is_autocommit = transaction.in_autocommit
         try:
             if transaction.state is not State.WRITING:
                 self._begin(info)
-            self._writer.capture(cursor, runs, info, is_many=is_many, is_limited=False)
-            if is_alone:
+            self._writer.capture(cursor, parameter_sets, info, is_many=is_many)
+            if is_autocommit:
                 self.commit()
         finally:
-            if is_alone:
+            if is_autocommit:
                 transaction.rollback()
 
     def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
         transaction = self.transaction
         transaction.raise_if_dead()
         if transaction.state is State.IDLE:  # the state machine's own preparations
-            _refuse_if(is_applying())
+            if is_applying():
+                raise NotReplicable(_ENDS_TRANSACTION)
             self._read(cursor, sql, parameters, info)
             return
         if transaction.state is not State.WRITING:
@@ -305,24 +360,22 @@ class ApplyingInterceptor(StatementInterceptor):
         name = "raftlog_statement"
         transaction.savepoint(StatementKind.SAVEPOINT, name)
         self._writer.replay(
-            cursor, sql, parameters, info, lambda _: transaction.savepoint(StatementKind.ROLLBACK_TO, name)
+            cursor, sql, parameters, info, undo=lambda _: transaction.savepoint(StatementKind.ROLLBACK_TO, name)
         )
 
     def commit(self) -> None:
         transaction = self.transaction
         with transaction.lock:
-            _refuse_if(is_applying() if transaction.capture.sink.changes else runs_command())
-            (transaction.commit_locally if transaction.state is State.WRITING else transaction.commit)()
+            # A COMMIT in a command would split its batch, and the rows of a hook would be committed on one host only.
+            is_forbidden = is_applying() if transaction.capture.sink.changes else runs_command()
+            if is_forbidden:
+                raise NotReplicable(_ENDS_TRANSACTION)
+            if transaction.state is State.WRITING:
+                transaction.commit_locally()
+            else:
+                transaction.commit()
 
     def rollback(self) -> None:
-        _refuse_if(runs_command())
+        if runs_command():
+            raise NotReplicable(_ENDS_TRANSACTION)
         super().rollback()
-
-
-def _refuse_if(is_forbidden: bool) -> None:
-    """A COMMIT or ROLLBACK in a command would split its batch, and a hook's rows would be committed on one host."""
-    if is_forbidden:
-        raise NotReplicable(
-            "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make "
-            "changes inside the command, without ending the transaction"
-        )

@@ -19,9 +19,10 @@ from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
-from raftlog.backends.sqlite3.capture.fast_insert import PlainInsert
+from raftlog.backends.sqlite3.optimistic.fast_insert import PlainInsert
 from raftlog.client import effects
 
+# Django looks up all five compilers in DatabaseOperations.compiler_module.
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
 
 
@@ -89,9 +90,9 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     def __enter__(self) -> Any:
         editor = super().__enter__()
         self._transaction = self.connection.local_transaction
-        self._is_outermost = self._transaction.unchecked is None
+        self._is_outermost = self._transaction.tables_to_check is None
         if self._is_outermost:
-            self._transaction.unchecked = set()
+            self._transaction.tables_to_check = set()
         return editor
 
     def __exit__(self, *exc_info: Any) -> None:
@@ -104,7 +105,7 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
             raise
         finally:
             if self._is_outermost:
-                self._transaction.unchecked = None
+                self._transaction.tables_to_check = None
             # The stock editor skips this if its commit fails, and here any commit can conflict.
             self.connection.enable_constraint_checking()
 
@@ -127,9 +128,10 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler):
         returnable = [query.get_meta().auto_field] if self.connection.features.can_return_columns_from_insert else []
         is_plain = query.on_conflict is None and list(returning_fields or ()) in ([], returnable)
         self._is_simple = is_plain and not self.connection.in_atomic_block
-        work, key = effects.current(), query.get_meta().auto_field
-        if work is not None and work.can_retry and key is not None and key not in query.fields:
-            work.inserted += query.objs
+        work, auto_field = effects.current(), query.get_meta().auto_field
+        gets_automatic_keys = auto_field is not None and auto_field not in query.fields
+        if work is not None and work.can_retry and gets_automatic_keys:
+            work.inserted += query.objs  # a retry clears their keys
         try:
             return super().execute_sql(returning_fields)
         finally:
@@ -150,16 +152,19 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler):
         """Temporarily add the primary key to the query's fields. pre_save_val() supplies its values."""
         query: Any = self.query
         field = query.get_meta().auto_field
-        names_keys = field is None or field in query.fields or query.raw
-        keys = None if names_keys else self.connection.automatic_keys(query.get_meta().db_table, len(query.objs))
+        if field is None or field in query.fields or query.raw:
+            return super().as_sql()
+        keys = self.connection.automatic_keys(query.get_meta().db_table, len(query.objs))
         if keys is None:
             return super().as_sql()
-        fields, self._keys = query.fields, iter(keys)
+        fields = query.fields
+        self._keys = iter(keys)
         query.fields = [field, *fields]
         try:
             return super().as_sql()
         finally:
-            query.fields, self._keys = fields, None
+            query.fields = fields
+            self._keys = None
 
     def pre_save_val(self, field: Any, obj: Any) -> Any:
         if self._keys is not None and field is self.query.get_meta().auto_field:

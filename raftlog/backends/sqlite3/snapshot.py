@@ -30,7 +30,7 @@ from django.db import connections
 from raftlog.apply.dispatch import REBUILD_ADVICE
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import TableSchema, quoted
-from raftlog.backends.sqlite3.own_connection import connect, file_uri
+from raftlog.backends.sqlite3.connection.side import connect, file_uri
 from raftlog.backends.sqlite3.schema.computed import has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.exceptions import SnapshotError
@@ -50,6 +50,10 @@ STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which p
 BUSY_TIMEOUT_MS: Final = 60_000
 READERS_TIMEOUT_MS: Final = 2_000  # how long a vacuum waits for readers of the old pages before it returns
 PROGRESS_STEPS: Final = 20_000  # SQLite virtual machine steps between reports of progress
+
+# The change feed is local to this node.
+_NODE_LOCAL: Final = "SELECT name FROM sqlite_master WHERE name IN ('raftlog_change', 'raftlog_changefeed')"
+_TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name"
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -86,12 +90,12 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
     """Replace or create the database and return its new position. Raises SnapshotError, OSError."""
     name = _name(alias)
-    is_file = not name.startswith("file:")
+    is_file = not _is_in_memory(name)
     if is_file:
         make_database(name)
     with _errors(f"the snapshot {path} could not be installed into {name}"), contextlib.ExitStack() as stack:
         source = stack.enter_context(_connect(path, "ro"))
-        if _computing_tables(source):
+        if _tables_with_computed_keys(source):
             path = stack.enter_context(_staged(alias, path, _beside(name, path, "staged"), on_progress))
             source = stack.enter_context(_connect(path, "ro"))
         stack.enter_context(port_of(connections[alias]).host_write_lock())
@@ -101,7 +105,7 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
             with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
                 target.execute("PRAGMA journal_mode = DELETE").fetchall()
         target.execute("PRAGMA synchronous = FULL")
-        _copy(_with_pages_of(alias, target, source, path, stack), target, on_progress)
+        _copy(_with_page_size_of(alias, target, source, path, stack), target, on_progress)
         if is_file:
             target.execute("PRAGMA journal_mode = WAL").fetchall()
             # The WAL is as large as the snapshot now. This frees its space, unless a reader still needs the old state.
@@ -181,7 +185,7 @@ def make_durable(alias: str) -> int:
     with _errors(f"{name} could not be made durable"), _connect(name, "rw") as connection:
         connection.execute("PRAGMA synchronous = FULL")
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
-        if name.startswith("file:"):
+        if _is_in_memory(name):
             return int(index)
         # Sync the WAL first. Its pages are part of the database even if a reader blocks the checkpoint below.
         if (wal := Path(f"{name}-wal")).exists():
@@ -196,22 +200,18 @@ def make_durable(alias: str) -> int:
 def estimated_size(alias: str) -> Size:
     name = _name(alias)
     with _errors(f"could not determine the size of {name}"), _connect(name, "ro") as connection:
-        return Size(_bytes(connection), bool(_computing_tables(connection)))
+        return Size(_bytes(connection), bool(_tables_with_computed_keys(connection)))
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
     """The database file grows. Unless it is new, all pages pass through the WAL first."""
     name = _name(alias)
-    if name.startswith("file:"):
+    if _is_in_memory(name):
         return []
     growth = max(0, size.bytes - (os.path.getsize(name) if os.path.exists(name) else 0))
-    uses_wal = not port_of(connections[alias]).is_filling()
-    return [(Path(name), growth + size.bytes * (uses_wal + size.is_staged))]
-
-
-# The change feed is local to this node.
-_NODE_LOCAL: Final = "SELECT name FROM sqlite_master WHERE name IN ('raftlog_change', 'raftlog_changefeed')"
-_TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sqlite_%' ORDER BY name"
+    wal_bytes = 0 if port_of(connections[alias]).is_filling() else size.bytes
+    staged_bytes = size.bytes if size.is_staged else 0
+    return [(Path(name), growth + wal_bytes + staged_bytes)]
 
 
 def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: Progress) -> None:
@@ -225,7 +225,8 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: P
 
 def _bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
     sql = f"SELECT ({pages}) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
-    return int(connection.execute(sql).fetchall()[0][0])
+    [(size,)] = connection.execute(sql).fetchall()
+    return int(size)
 
 
 def _damage(connection: sqlite3.Connection, check: str) -> str:
@@ -236,10 +237,11 @@ def _damage(connection: sqlite3.Connection, check: str) -> str:
 
 def _beside(name: str, snapshot: Path, suffix: str) -> Path:
     """A path on the disk of the database `name`. The snapshot's own directory may be read-only."""
-    return Path(f"{snapshot if name.startswith('file:') else name}-{suffix}")
+    neighbour = snapshot if _is_in_memory(name) else name
+    return Path(f"{neighbour}-{suffix}")
 
 
-def _computing_tables(connection: sqlite3.Connection) -> list[str]:
+def _tables_with_computed_keys(connection: sqlite3.Connection) -> list[str]:
     schema = Schema(connection)
     return [table for table in schema.table_names() if has_computed_keys(connection, table)]
 
@@ -257,7 +259,7 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
             _copy(source, target, on_progress)
         with contextlib.closing(connect(alias, staged, "rw")) as target:
             target.execute("PRAGMA journal_mode = DELETE").fetchall()
-            for table in _computing_tables(target):
+            for table in _tables_with_computed_keys(target):
                 try:
                     target.execute(f"REINDEX main.{quoted(table)}")
                 except sqlite3.IntegrityError as error:
@@ -284,7 +286,7 @@ def _scratch(path: Path) -> Iterator[Path]:
         remove()
 
 
-def _with_pages_of(
+def _with_page_size_of(
     alias: str, target: sqlite3.Connection, source: sqlite3.Connection, path: Path, stack: contextlib.ExitStack
 ) -> sqlite3.Connection:
     """Return a connection to the data of `source` with the target's page size, which is fixed in WAL mode.
@@ -302,15 +304,15 @@ def _with_pages_of(
     with contextlib.closing(connect(alias, path, "ro")) as snapshot:
         snapshot.execute(f"PRAGMA page_size = {wanted}")
         snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))
-    made = stack.enter_context(contextlib.closing(connect(alias, converted, "ro")))
-    if table := _renumbered_table(made, path):
+    converted_copy = stack.enter_context(contextlib.closing(connect(alias, converted, "ro")))
+    if table := _renumbered_table(converted_copy, path):
         raise SnapshotError(
             f"this host's database has pages of {wanted} bytes, but the snapshot has pages of {given}, and SQLite "
             f"{sqlite3.sqlite_version} changes the rowids of {table} when converting. Stop this host's "
             "processes and run `manage.py raft repair --database`. Then create the new file with "
             f"`sqlite3 FILE 'PRAGMA page_size = {given}; VACUUM'`, and start the node"
         )
-    return made
+    return converted_copy
 
 
 def _renumbered_table(copy: sqlite3.Connection, original: Path) -> str:
@@ -327,7 +329,8 @@ def _renumbered_table(copy: sqlite3.Connection, original: Path) -> str:
 
 
 def _has_other_rowids(connection: sqlite3.Connection, table: TableSchema) -> bool:
-    name, rowid = quoted(table.name), quoted(table.columns[0]) if table.hidden_key else "rowid"
+    name = quoted(table.name)
+    rowid = quoted(table.columns[0]) if table.hidden_key else "rowid"
     sql = f"SELECT 1 FROM (SELECT {rowid} FROM main.{name} EXCEPT SELECT {rowid} FROM snapshot.{name}) LIMIT 1"
     return bool(connection.execute(sql).fetchall())
 
@@ -338,6 +341,11 @@ def _name(alias: str) -> str:
     if name.startswith("file:") and "mode=memory" not in name:
         raise SnapshotError(f"DATABASES[{alias!r}]['NAME'] is the URI {name!r}, which cannot be synced. Give a path")
     return name if name.startswith("file:") else str(Path(name).absolute())
+
+
+def _is_in_memory(name: str) -> bool:
+    """`name` is a result of _name(), which allows no other URIs."""
+    return name.startswith("file:")
 
 
 def _connect(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:

@@ -9,16 +9,16 @@ from __future__ import annotations
 import logging
 import sqlite3
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import is_replicated, quoted
 from raftlog.apply.transactions.write_set import Statistics
-from raftlog.backends.sqlite3.apply.entry import read_statistics
-from raftlog.backends.sqlite3.connection import GuardedCursor
-from raftlog.backends.sqlite3.db_config import has_open_transaction
+from raftlog.backends.sqlite3.apply.statistics import read_statistics
+from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.connection.raw import GuardedCursor
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
@@ -26,7 +26,6 @@ from raftlog.client.write_lock import locked
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.exceptions.database import NotReplicable
-from raftlog.operations.ask import fetch_status
 from raftlog.operations.vacuum import vacuum_members
 from raftlog.sql.tokens import sqlite_tokens
 from raftlog.utils import clock, staleness
@@ -37,7 +36,7 @@ logger = logging.getLogger("raftlog.backends")
 # ANALYZE holds the host's write lock. If it takes longer than this many seconds, it starts over with a sample.
 EXACT_TIME: Final = 1.0
 SAMPLE_ROWS: Final = 1_000  # of each index
-CHECK_STEPS: Final = 50_000  # SQLite virtual machine steps between two looks at the clock
+CHECK_STEPS: Final = 50_000  # SQLite virtual machine steps between two checks of the clock
 OPTIMIZE_WAIT: Final = 0.5  # seconds that PRAGMA optimize waits for the host's write lock
 OPTIMIZE_PAUSE: Final = 60.0  # seconds in which it does nothing in this process after it has failed
 ONLY_LIST: Final = 1  # a bit in the argument of PRAGMA optimize
@@ -46,36 +45,38 @@ _optimizes_from = -inf  # monotonic seconds; any thread may set it
 
 
 def run(
-    transaction: Transaction, alias: str, cursor: GuardedCursor, info: StatementInfo, parameters: Any, in_node: bool
+    transaction: Transaction, alias: str, cursor: GuardedCursor, info: StatementInfo, parameters: Any, *, in_node: bool
 ) -> None:
-    """Run a statement of Kind.MAINTENANCE. `in_node` is true on the node's own connection, which cannot propose."""
-    sql, is_alone = info.sql, transaction.state is State.IDLE
+    """Run a MAINTENANCE statement. `in_node` is true on the node's own connection, which cannot propose."""
+    sql = info.sql
+    is_in_transaction = transaction.state is not State.IDLE
     transaction.raise_if_dead()
     transaction.read_ahead()
-    transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")  # notices a change of the schema
+    transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")  # SQLite then notices a new schema
     if info.word == "PRAGMA":
         if info.optimize_mask & ONLY_LIST:
             _run_here(transaction, cursor, sql, parameters)
             return
-        if not (in_node or staleness.allowed(0.0) == inf):
+        is_offline = staleness.allowed(0.0) == inf  # as while Django opens the connection, which must need no leader
+        if not in_node and not is_offline:
             transaction.when_committed(partial(_optimize, transaction, info.optimize_mask))
     elif in_node:
         raise NotReplicable(f"{info.word} cannot run in a command or an init_command; run it from the application")
     elif info.word == "ANALYZE":
-        if is_alone:
+        if not is_in_transaction:
             transaction.wait_until_fresh(writes=True)
         transaction.when_committed(partial(_analyze, transaction, [sql]))
-    elif not is_alone:
+    elif is_in_transaction:
         raise sqlite3.OperationalError("cannot VACUUM from within a transaction")
-    elif info.vacuums == "INTO":
+    elif info.vacuum_target == "INTO":
         transaction.wait_until_fresh()
         _run_here(transaction, cursor, sql, parameters)
         return
     else:
         _run_here(transaction, cursor, f"EXPLAIN {sql}", parameters)  # raises if the statement is not valid
-        if transaction.file.path and info.vacuums != "TEMP":
+        if transaction.file.path and info.vacuum_target != "TEMP":
             _vacuum(transaction, alias)
-    cursor.run("", ())  # it has no result
+    cursor.run("", ())  # leaves the cursor without a result, as the statement itself would
 
 
 def _run_here(transaction: Transaction, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
@@ -97,16 +98,19 @@ def _optimize(transaction: Transaction, mask: int) -> None:
 
 
 def _suggestions(transaction: Transaction, mask: int) -> list[str]:
-    """Empty tables are left out, because they get no statistics and would be suggested again and again."""
-    run = transaction.cursor.execute
+    """Return the ANALYZE statements that PRAGMA optimize would run.
+
+    Empty tables are left out, because they get no statistics and would be suggested again and again.
+    """
+    execute = transaction.cursor.execute
+    statements = []
     # From SQLite 3.46 on, even the list may need SQLite's write lock.
-    with transaction.internal(), _set(transaction, "busy_timeout", round(OPTIMIZE_WAIT * 1000)):
-        return [
-            sql
-            for (sql,) in run(f"PRAGMA main.optimize({mask | ONLY_LIST})").fetchall()
-            if is_replicated(table := sqlite_tokens(sql)[-1].text)
-            and run(f"SELECT 1 FROM main.{quoted(table)} LIMIT 1").fetchall()
-        ]
+    with transaction.internal(), _pragma_set(transaction, "busy_timeout", round(OPTIMIZE_WAIT * 1000)):
+        for (sql,) in execute(f"PRAGMA main.optimize({mask | ONLY_LIST})").fetchall():
+            table = sqlite_tokens(sql)[-1].text
+            if is_replicated(table) and execute(f"SELECT 1 FROM main.{quoted(table)} LIMIT 1").fetchall():
+                statements.append(sql)
+    return statements
 
 
 def _analyze(transaction: Transaction, statements: Sequence[str], timeout: float | None = None) -> None:
@@ -124,7 +128,7 @@ def _analyze(transaction: Transaction, statements: Sequence[str], timeout: float
             except sqlite3.OperationalError as error:
                 if error.sqlite_errorname != "SQLITE_INTERRUPT":
                     raise
-                with _set(transaction, "analysis_limit", SAMPLE_ROWS):
+                with _pragma_set(transaction, "analysis_limit", SAMPLE_ROWS):
                     after = _dry_run(transaction, statements, inf)
         tables = sorted(filter(is_replicated, before.keys() | after.keys()))
         if changed := {name: after.get(name, []) for name in tables if after.get(name) != before.get(name)}:
@@ -149,7 +153,7 @@ def _dry_run(transaction: Transaction, statements: Sequence[str], deadline: floa
 
 
 @contextmanager
-def _set(transaction: Transaction, pragma: str, value: int) -> Iterator[None]:
+def _pragma_set(transaction: Transaction, pragma: str, value: int) -> Iterator[None]:
     [(before,)] = transaction.cursor.execute(f"PRAGMA {pragma}").fetchall()
     transaction.cursor.execute(f"PRAGMA {pragma} = {value}").fetchall()
     try:
@@ -160,12 +164,11 @@ def _set(transaction: Transaction, pragma: str, value: int) -> Iterator[None]:
 
 def _vacuum(transaction: Transaction, alias: str) -> None:
     """Vacuum every member, as `raft vacuum` does. Only a failure on this host is an error."""
-    from raftlog.backends.sqlite3.snapshot import vacuum  # it imports models, which cannot be loaded before a backend
+    # snapshot.py imports models, which Django cannot load before it has loaded the backend.
+    from raftlog.backends.sqlite3.snapshot import vacuum
 
-    settings, status = load_settings(), None
-    if not transaction.log.is_inline:
-        with suppress(RaftlogError, OSError):
-            status = transaction.lock.outside(fetch_status, settings)
+    settings = load_settings()
+    status = transaction.fetch_cluster_status()
     if status is None:  # a test database, or no node is running
         try:
             vacuum(alias, lambda done, total: None)

@@ -31,7 +31,7 @@ from django.conf import settings as django_settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backends.sqlite3.litestream import litestream_problem
+from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node

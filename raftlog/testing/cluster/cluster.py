@@ -23,7 +23,7 @@ from typing import Any
 
 from django.test.utils import override_settings
 
-from raftlog.backends.sqlite3.contents import MAX_SHOWN, differences, read_contents
+from raftlog.backends.sqlite3.inspection.contents import MAX_SHOWN, differences, read_contents
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
 from raftlog.conf import Settings, absorb_environment, load_settings

@@ -10,7 +10,7 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from raftlog.apply.transactions.write_set import UPDATE, Addition, decode_write_set
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.cluster import Cluster
@@ -38,7 +38,7 @@ class Tally(models.Model):
 
 @pytest.fixture
 def cluster(tmp_path, django_db_blocker, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 60.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 60.0)
     with django_db_blocker.unblock():
         made = Cluster(tmp_path, 2)
         with made.hosts[0].connection.schema_editor() as editor:

@@ -9,7 +9,7 @@ from django.db import connections, transaction
 from django.db.backends.sqlite3.base import DatabaseWrapper as StockWrapper
 
 from raftlog.backends.sqlite3 import idle_pool
-from raftlog.backends.sqlite3.connection import Connection
+from raftlog.backends.sqlite3.connection.raw import Connection
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, contents

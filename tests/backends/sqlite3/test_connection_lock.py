@@ -8,7 +8,7 @@ import sqlite3
 import pytest
 from django.db import transaction
 
-from raftlog.backends.sqlite3.locks.write_lock import watchdog
+from raftlog.backends.sqlite3.locks.watchdog import watchdog
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.client.effects import Effects
 from tests.backends.cluster import Cluster

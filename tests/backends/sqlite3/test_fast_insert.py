@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import FAST_PATH, decode_write_set, is_same
 from raftlog.backends.sqlite3.apply.applier import scan
-from raftlog.backends.sqlite3.capture.fast_insert import Uncertain, stored
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
-from raftlog.backends.sqlite3.schema.table_schema import affinity
+from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.optimistic.fast_insert import Unpredictable, stored_value
+from raftlog.backends.sqlite3.schema.columns import affinity
 from tests.backends.cluster import Cluster
 
 TYPES = (
@@ -119,8 +119,8 @@ def assert_whole(cluster):
 )
 def test_a_value_is_what_sqlite_would_have_stored(declared, value):
     try:
-        kept = stored(value, affinity(declared))
-    except Uncertain:
+        kept = stored_value(value, affinity(declared))
+    except Unpredictable:
         return
     raw = sqlite3.connect(":memory:")
     raw.execute(f"CREATE TABLE t (given {declared}, kept {declared})")

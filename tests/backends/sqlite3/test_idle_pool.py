@@ -178,7 +178,7 @@ def test_a_transaction_without_atomic_ends_with_its_connection(host):
 
 
 def test_the_oldest_are_closed_when_there_are_too_many(host, monkeypatch):
-    monkeypatch.setattr(idle_pool, "MAX_KEPT", 1)
+    monkeypatch.setattr(idle_pool, "MAX_IDLE", 1)
     first, second = (connections.create_connection(host.name) for _ in range(2))
     for connection in (first, second):
         connection.ensure_connection()

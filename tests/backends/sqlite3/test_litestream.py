@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.backends.sqlite3 import litestream
+from raftlog.backends.sqlite3.inspection import litestream
 from raftlog.conf import load_settings
 from raftlog.management.raft import check, init
 from raftlog.operations.backup.store import BackupError

@@ -55,7 +55,7 @@ def test_only_a_transaction_that_is_certified_against_all_rows_has_no_read_set(
         host.take_write_lock = lambda *arguments, **kind: Mock(loss="", claim=Mock(is_schema_lock=is_schema_lock))
         for sql in (f"BEGIN {begin}", "SELECT count(*) FROM u", "INSERT INTO t VALUES (1)"):
             host.run(sql)
-        assert bool(host.connection.local_transaction.read_set) is has_read_set
+        assert bool(host.connection.local_transaction.dependencies.read_set) is has_read_set
         other.run("INSERT INTO u VALUES (1)")
         with pytest.raises(WriteLockLost):
             host.run("COMMIT")

@@ -9,9 +9,9 @@ from math import inf
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
-from raftlog.backends.sqlite3.locks.hold_limit import IDLE_LIMIT
-from raftlog.backends.sqlite3.locks.write_lock import watchdog
+from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.locks.watchdog import watchdog
+from raftlog.backends.sqlite3.optimistic.hold_limit import IDLE_LIMIT
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
 from raftlog.client.retry import retry_on_conflict
@@ -27,13 +27,13 @@ COUNT = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i 
 
 @pytest.fixture
 def short_limit(monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.HOLD_LIMIT", 0.01)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 0.01)
 
 
 def be_paused(host, *, is_slow=False):
     """Let one of the limits pass now, and wait for the watchdog."""
     local = host.connection.local_transaction
-    limit = local.pausing._limit
+    limit = local.hold_watch._limit
     setattr(limit, "_ends_at" if is_slow else "_used_at", -inf)
     watchdog.watch(local.write_lock, 0.0, limit.check)
     wait_until(lambda: local.state is State.PAUSED)
@@ -46,7 +46,7 @@ def elsewhere(host, sql):
 
 
 def test_an_idle_transaction_lets_others_on_its_host_commit_and_continues_without_a_lock(cluster, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.IDLE_LIMIT", IDLE_LIMIT)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.IDLE_LIMIT", IDLE_LIMIT)
     one, two, _ = cluster.hosts
     local = one.connection.local_transaction
     with Effects(), transaction.atomic(one.name):
@@ -55,7 +55,7 @@ def test_an_idle_transaction_lets_others_on_its_host_commit_and_continues_withou
             wait_until(lambda: local.state is State.PAUSED and not one.holds_locks)
             elsewhere(two, f"INSERT INTO worded VALUES ('other {number}', 0)")
             one.catch_up()
-        assert not local.cluster.is_requested
+        assert local.cluster_lock.is_optimistic
     assert one.run("SELECT count(*) FROM worded") == [(6,)]
     cluster.assert_equal()
 
@@ -76,9 +76,9 @@ def test_a_transaction_that_cannot_be_paused_is_aborted_and_frees_its_host(clust
     local = host.connection.local_transaction
     with Effects(), pytest.raises(TransactionConflict, match="ZeroDivision"), transaction.atomic(host.name):  # noqa: PT012
         host.run("INSERT INTO worded VALUES ('a', 1)")
-        monkeypatch.setattr(local.read_set, "resolve", lambda: 1 / 0)
-        local.pausing._limit._used_at = -inf
-        local.pausing._limit.check()
+        monkeypatch.setattr(local.dependencies.read_set, "resolve", lambda: 1 / 0)
+        local.hold_watch._limit._used_at = -inf
+        local.hold_watch._limit.check()
         assert not host.holds_locks
     assert host.run("SELECT * FROM worded") == []
 
@@ -105,7 +105,7 @@ def test_a_function_that_would_report_on_the_redo_makes_the_transaction_run_agai
     def work():
         with transaction.atomic(host.name):
             host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2)")
-            if not host.connection.local_transaction.cluster.is_requested:
+            if host.connection.local_transaction.cluster_lock.is_optimistic:
                 be_paused(host)
             results.append(host.run(f"SELECT {function}"))
 
@@ -125,7 +125,9 @@ def test_a_paused_transaction_lets_its_host_apply_and_keeps_its_changes_and_save
         one.catch_up()
         if continues:
             assert things(one).count() == 2
-            assert one.connection.local_transaction.cluster.is_requested is is_slow  # or it would be paused again
+            assert (
+                one.connection.local_transaction.cluster_lock.is_optimistic is not is_slow
+            )  # or it would be paused again
             one.connection.savepoint_rollback(savepoint)
     cluster.assert_equal()
     assert things(two).count() == 2 - continues
@@ -185,7 +187,7 @@ def test_a_transaction_of_many_short_statements_takes_the_clusters_write_lock(cl
     host = cluster.hosts[0]
     with Effects(), transaction.atomic(host.name):
         gives_up_at = clock.monotonic() + 60
-        while not host.connection.local_transaction.cluster.is_requested:
+        while host.connection.local_transaction.cluster_lock.is_optimistic:
             assert clock.monotonic() < gives_up_at
             host.run("INSERT INTO plain VALUES (1, 1)")
     cluster.assert_equal()
@@ -196,7 +198,7 @@ def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cl
     """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""
     host = cluster.hosts[0]
     host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2), ('c', 3)")
-    monkeypatch.setattr("raftlog.backends.sqlite3.locks.hold_limit.INTERRUPT_AFTER", 0.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.INTERRUPT_AFTER", 0.0)
     raw, local = host.connection.connection, host.connection.local_transaction
     interrupted = pytest.raises(TransactionConflict, match="long statement")
     with Effects(), interrupted, transaction.atomic(host.name), local.lock:  # the lock keeps a pause from coming first
@@ -222,7 +224,7 @@ def test_a_fetch_that_has_waited_for_a_pause_gets_the_rows_that_the_pause_read_a
         local.lock.__enter__ = local.lock.acquire
         with local.lock:
             if local.state is State.WRITING:
-                local.pausing.pause()
+                local.pause()
         return local.lock.acquire()
 
     with Effects(), transaction.atomic(host.name), local.lock:  # the lock keeps the watchdog from coming first

@@ -118,7 +118,7 @@ def test_lookups_begin_an_index_and_compare_by_value(hosts):
 
 def keys_read(host, sql, parameters):
     """Return the keys of `person` that certify a statement, or None if the whole table does."""
-    found = host.connection.local_transaction.read_set.read_by(describe(sql), parameters)
+    found = host.connection.local_transaction.dependencies.read_set.read_by(describe(sql), parameters)
     return None if found is None or found.tables else [key for _, key in found.rows if key != MANY_VALUES]
 
 
@@ -209,7 +209,7 @@ def test_what_django_asks_most_is_certified_by_value(auth):
     for table, query in queries.items():
         with transaction.atomic(using=alias):
             query()
-            read_set = connection.local_transaction.read_set.resolve()
+            read_set = connection.local_transaction.dependencies.read_set.resolve()
             assert table not in read_set.tables
             assert MANY_VALUES in {key for name, key in read_set.rows if name == table}
 

@@ -11,9 +11,9 @@ from django.db import IntegrityError, OperationalError, transaction
 
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.sqlite3 import snapshot as snapshots
+from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.sql import authorizer
-from raftlog.backends.sqlite3.virtual_contents import answers
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from raftlog.operations.divergence.digest import Digest, PinnedReader
@@ -104,7 +104,7 @@ def rebuilt(name: str, rows: list[tuple]) -> list:
         raw.execute(statements.partition(";")[0])
         raw.executemany("INSERT INTO note VALUES (?, ?, ?, ?, ?)", rows)
         raw.execute(fill)
-        return sorted(answers(raw.execute, Schema(raw).virtual_tables, name), key=repr)
+        return sorted(read_virtual_table(raw.execute, Schema(raw).virtual_tables, name), key=repr)
 
 
 def check(cluster, names) -> None:
@@ -277,7 +277,7 @@ def test_an_index_survives_a_pause_of_its_transaction(cluster):
     other.catch_up()
     with transaction.atomic(one.name):
         add(one)
-        one.connection.local_transaction.pausing.pause()
+        one.connection.local_transaction.pause()
         other.run("INSERT INTO seen VALUES (1, 2)")
         one.catch_up()
         assert one.run("SELECT rowid FROM outside WHERE outside MATCH 'tea'") == [(1,)]
@@ -289,7 +289,7 @@ def test_a_savepoint_of_before_a_pause_lets_no_trigger_fire_twice(indexed):
     with transaction.atomic(one.name):
         add(one)
         with transaction.atomic(one.name):
-            one.connection.local_transaction.pausing.pause()
+            one.connection.local_transaction.pause()
             transaction.set_rollback(True, using=one.name)
         add(one)
         assert found(one) == [1, 2]
@@ -433,7 +433,7 @@ def replicated(indexed):
 
 
 def test_a_python_that_cannot_follow_is_told_before_the_table_is_made(cluster, monkeypatch):
-    monkeypatch.setattr(authorizer, "cannot_replay_virtual", lambda: "needs Python 3.12 or newer")
+    monkeypatch.setattr(authorizer, "why_no_virtual_tables", lambda: "needs Python 3.12 or newer")
     with pytest.raises(NotReplicable, match=r"virtual table outside needs Python 3\.12"):
         cluster.hosts[0].script(OUTSIDE[0])
     cluster.assert_equal()

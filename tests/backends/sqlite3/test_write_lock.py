@@ -16,7 +16,8 @@ import pytest
 from django.db import transaction
 
 from raftlog.backends.sqlite3.locks import write_lock
-from raftlog.backends.sqlite3.locks.write_lock import Watchdog, WriteLock
+from raftlog.backends.sqlite3.locks.watchdog import Watchdog
+from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 from raftlog.exceptions.database import DatabaseLocked
 from tests.waiting import wait_until
 

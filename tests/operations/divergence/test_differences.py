@@ -15,7 +15,7 @@ from raftlog.apply.transactions.certify import ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.backends.sqlite3.reading import TableReader
+from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.exceptions import ApplyStopped
 from raftlog.operations.divergence import differences
 from raftlog.operations.divergence.differences import ANSWERS, asking, remainders, row_difference, row_differences

@@ -12,7 +12,7 @@ from raftlog.apply.held import Watch
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Checksum, reservation
-from raftlog.backends.sqlite3.reading import TableReader
+from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.exceptions import NodeUnavailable
 from raftlog.operations.divergence import scan
 from raftlog.operations.divergence.differences import remainders

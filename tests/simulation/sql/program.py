@@ -185,7 +185,7 @@ class Program:
         """The applied index of the state that the last statement saw."""
         local = self.connection.connection.transaction
         if local.state in (State.WRITING, State.PAUSED):
-            return int(local.base)
+            return int(local.sqlite.base)
         with local.internal():
             return int(local.applier.applied_index) if local.database.tables_exist() else 0
 

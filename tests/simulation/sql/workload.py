@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
-from raftlog.backends.sqlite3.locks import pause
+from raftlog.backends.sqlite3.optimistic import hold_watch
 from raftlog.raft.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.checkers.history import History
@@ -118,7 +118,7 @@ class SqlWorkload:
         self.queries_behind: dict[int, list[tuple[Call, Attempt]]] = {}
         self.holders = Holders(self)
         self._patches = contextlib.ExitStack()
-        for patch in (in_virtual_time(), patched(pause, "watchdog", Watchdog()), self.holders.watching()):
+        for patch in (in_virtual_time(), patched(hold_watch, "watchdog", Watchdog()), self.holders.watching()):
             self._patches.enter_context(patch)
 
     def machine(self, node: SimulatedNode) -> Machine:

@@ -8,7 +8,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from raftlog.backends.sqlite3.locks import hold_limit
+from raftlog.backends.sqlite3.optimistic import hold_limit
 from raftlog.utils import clock
 from tests.simulation.sql.process import current
 
@@ -109,7 +109,7 @@ class Claim:
 
 
 class Watchdog:
-    """Replaces the watchdog of backends.sqlite3.locks.write_lock. It stops and ends with the holder's process."""
+    """Replaces the watchdog of backends.sqlite3.locks.watchdog. It stops and ends with the holder's process."""
 
     def watch(self, claim: Claim, limit: float, on_expired: Callable[[], float | None]) -> None:
         process, times_released = current(), claim.times_released

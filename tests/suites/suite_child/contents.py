@@ -8,8 +8,8 @@ from typing import Any
 
 from django.db.backends.sqlite3._functions import register
 
-from raftlog.backends.sqlite3.schema.virtual_tables import NONE, read_virtual_tables
-from raftlog.backends.sqlite3.virtual_contents import answers
+from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
+from raftlog.backends.sqlite3.schema.virtual_tables import NO_VIRTUAL_TABLES, read_virtual_tables
 
 # The tables of the change feed, which differ from node to node.
 NODE_LOCAL = ("raftlog_change", "raftlog_changefeed")
@@ -25,7 +25,7 @@ class SqliteContents:
         self._read = read
         self._schema: list[tuple[Any, ...]] = []
         self._selects: dict[str, str] = {}
-        self._virtual_tables = NONE
+        self._virtual_tables = NO_VIRTUAL_TABLES
 
     def __call__(self) -> dict[str, list[tuple[Any, ...]]]:
         schema = self._read("SELECT type, name, sql FROM main.sqlite_master ORDER BY 1, 2")
@@ -36,7 +36,7 @@ class SqliteContents:
             self._selects = {name: self._select(name) for name in tables if name not in self._virtual_tables}
         found = {name: sorted(self._read(sql)) for name, sql in self._selects.items()}
         for name in self._virtual_tables.modules:
-            found[name] = sorted(answers(self._read, self._virtual_tables, name), key=repr)
+            found[name] = sorted(read_virtual_table(self._read, self._virtual_tables, name), key=repr)
         return {"": schema} | found
 
     def _select(self, table: str) -> str:

@@ -7,30 +7,36 @@ enforcement(). The project's triggers are disabled while rows are applied, becau
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from itertools import accumulate
-from typing import Any, Final
-
-import msgspec
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final, NamedTuple
 
 from raftlog.apply.failures import describe_refusal, is_refusal
-from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.fingerprint import sum_of
-from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
+from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.backends.sqlite3.db_config import has_open_transaction
-from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 _UNIQUE_ERRORS: Final = frozenset(
     {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_CONSTRAINT_PRIMARYKEY", "SQLITE_CONSTRAINT_ROWID"}
 )
 
-_encode = msgspec.msgpack.Encoder().encode
+
+class Enforcement(NamedTuple):
+    """The PRAGMA foreign_keys that an entry needs, and whether it can be applied in a transaction with others."""
+
+    foreign_keys: int
+    can_share_transaction: bool
+
+
+_ON: Final = Enforcement(1, can_share_transaction=True)
+_OFF: Final = Enforcement(0, can_share_transaction=True)
+_OFF_IN_OWN_TRANSACTION: Final = Enforcement(0, can_share_transaction=False)
 
 
 class TransactionApplier(BaseApplier):
@@ -41,8 +47,9 @@ class TransactionApplier(BaseApplier):
     versions: Versions
 
     def __init__(self, connection: sqlite3.Connection) -> None:
-        cursor, schema = connection.cursor(sqlite3.Cursor), Schema(connection)
+        cursor = connection.cursor(sqlite3.Cursor)
         cursor.row_factory = None
+        schema = Schema(connection)
         super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
 
     def make_tables(self) -> None:
@@ -81,7 +88,7 @@ class TransactionApplier(BaseApplier):
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
         """Set PRAGMA foreign_keys for the entry first, because it cannot be changed inside a transaction."""
         (enforced,) = self.cursor.execute("PRAGMA foreign_keys").fetchone()
-        wanted, _ = self.enforcement(write_set, enforced)
+        wanted = self.enforcement(write_set, enforced).foreign_keys
         if enforced != wanted:  # each change expires every prepared statement of the connection
             self.cursor.execute(f"PRAGMA foreign_keys = {wanted}")
         try:
@@ -91,72 +98,23 @@ class TransactionApplier(BaseApplier):
             if enforced != wanted:
                 self.cursor.execute(f"PRAGMA foreign_keys = {enforced}")
 
-    def enforcement(self, write_set: WriteSet, enforced: int) -> tuple[int, bool]:
-        """Return the PRAGMA foreign_keys that an entry needs, and whether the entry can then share a transaction.
+    def enforcement(self, write_set: WriteSet, enforced: int) -> Enforcement:
+        """Return what an entry needs on a connection whose PRAGMA foreign_keys is `enforced`.
 
         Schema statements need the value that they originally ran under. When rows are applied, SQLite must not take any
         foreign key action of its own, which it never does for plain foreign keys.
         """
         if write_set.is_schema:
-            return int(not write_set.foreign_keys_off), False
-        if not enforced or write_set.foreign_keys_off or write_set.is_applied_alone:
-            return 0, not (enforced or write_set.is_applied_alone)
+            return Enforcement(0 if write_set.foreign_keys_off else 1, can_share_transaction=False)
+        if write_set.is_applied_alone:
+            return _OFF_IN_OWN_TRANSACTION
+        if not enforced:
+            return _OFF
+        if write_set.foreign_keys_off:
+            return _OFF_IN_OWN_TRANSACTION
         self.schema.refresh()
-        plain = all(map(self.schema.has_plain_references, dict(write_set.tables)))
-        return int(plain), plain
-
-
-class TableRows:
-    """Reads and rewrites whole tables in one connection's main database."""
-
-    def __init__(self, connection: sqlite3.Connection, schema: Schema) -> None:
-        self._connection = connection
-        self._schema = schema
-
-    def _cursor(self) -> sqlite3.Cursor:
-        cursor = self._connection.cursor(sqlite3.Cursor)
-        cursor.row_factory = None
-        return cursor
-
-    def table_schema_of(self, name: str) -> SQLiteTable | None:
-        return self._schema.find(name)
-
-    def images(self, table_schema: SQLiteTable, *, in_order: bool = False) -> Iterator[tuple[Any, ...]]:
-        order = (
-            f" ORDER BY {', '.join(quoted(table_schema.columns[at]) for at in table_schema.key)}" if in_order else ""
-        )
-        return iter(self._cursor().execute(table_schema.select() + order))
-
-    def is_small(self, table_schema: SQLiteTable) -> bool:
-        with closing(self._cursor()) as cursor:
-            sizes = accumulate(len(_encode(image)) for image in cursor.execute(table_schema.select()))
-            return all(size <= altered.SMALL for size in sizes)
-
-    def old_rows_may_stay(self, table_schema: SQLiteTable) -> AbstractContextManager[None]:
-        return nullcontext()  # SQLite has no constraints that apply to new rows only
-
-    def set_column(self, table_schema: SQLiteTable, position: int, value: Any) -> None:
-        self._cursor().execute(
-            f"UPDATE main.{quoted(table_schema.name)} SET {quoted(table_schema.columns[position])} = ?", (value,)
-        )
-
-    def set_columns(self, table_schema: SQLiteTable, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
-        width = len(table_schema.key)
-        self._cursor().executemany(table_schema.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
-
-    def replace(
-        self, table_schema: SQLiteTable, removed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
-    ) -> None:
-        """Update rows whose key remains, because deleting them could trigger foreign key actions."""
-        old, new = ({table_schema.key_of(image) for image in rows} for rows in (removed, images))
-        everything = range(len(table_schema.columns))
-        cursor = self._cursor()
-        cursor.executemany(table_schema.delete_by_key(), old - new)
-        cursor.executemany(
-            table_schema.update_by_key(everything),
-            ([*image, *table_schema.key_of(image)] for image in images if table_schema.key_of(image) in old),
-        )
-        cursor.executemany(table_schema.insert(), (image for image in images if table_schema.key_of(image) not in old))
+        is_plain = all(map(self.schema.has_plain_references, dict(write_set.tables)))
+        return _ON if is_plain else _OFF_IN_OWN_TRANSACTION
 
 
 def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:

@@ -43,16 +43,17 @@ class ApplyPort(TransactionPort):
     def __init__(self, transaction: Transaction) -> None:
         super().__init__(transaction)
         self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(), or -1
-        self._releases_at = 0.0  # when release_space() next looks at the files
+        self._releases_at = 0.0  # when release_space() next checks the files
         # Whether short_transaction() is open.
         self._is_short = False
-        self._previous = transaction.connection.interceptor
-        transaction.connection.interceptor = ApplyingInterceptor(transaction, self._previous.alias)
-        transaction.cluster.is_exempt = transaction.authorizer.allows_own_tables = True
+        self._previous_interceptor = transaction.connection.interceptor
+        transaction.connection.interceptor = ApplyingInterceptor(transaction, self._previous_interceptor.alias)
+        transaction.cluster_lock.is_exempt = True
+        transaction.authorizer.allows_own_tables = True
         transaction.write_lock.goes_first = True
         # A cursor for raftlog's own tables, which bypasses the StatementInterceptor.
-        self._own = transaction.connection.cursor(_OwnCursor)
-        self._own.row_factory = None
+        self._own_cursor = transaction.connection.cursor(_OwnCursor)
+        self._own_cursor.row_factory = None
         with transaction.internal():
             if transaction.cursor.execute("PRAGMA journal_size_limit").fetchall() == [(-1,)]:
                 transaction.cursor.execute(f"PRAGMA journal_size_limit = {LARGE_WAL}").fetchall()
@@ -66,8 +67,9 @@ class ApplyPort(TransactionPort):
     def leave(self) -> None:
         """Return the connection to normal application use."""
         transaction = self._transaction
-        transaction.connection.interceptor = self._previous
-        transaction.cluster.is_exempt = transaction.authorizer.allows_own_tables = False
+        transaction.connection.interceptor = self._previous_interceptor
+        transaction.cluster_lock.is_exempt = False
+        transaction.authorizer.allows_own_tables = False
         transaction.write_lock.goes_first = False
         transaction.applier.versions.forget()
 
@@ -89,7 +91,7 @@ class ApplyPort(TransactionPort):
                 transaction.applier.schema.fixed(),
             ):
                 self._is_short = True
-                yield self._own
+                yield self._own_cursor
         finally:
             self._is_short = False
             transaction.write_lock.release()
@@ -99,7 +101,7 @@ class ApplyPort(TransactionPort):
         """See TransactionPort."""
         transaction = self._transaction
         with transaction.internal():
-            wanted = transaction.applier.enforcement(write_set, 1)[0]
+            wanted = transaction.applier.enforcement(write_set, enforced=1).foreign_keys
             transaction.cursor.execute(f"PRAGMA foreign_keys = {wanted}")
         try:
             yield
@@ -116,7 +118,7 @@ class ApplyPort(TransactionPort):
 
     def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
         transaction = self._transaction
-        if mode is not Mode.ALONE and not transaction.applier.enforcement(write_set, 1)[1]:
+        if mode is not Mode.ALONE and not transaction.applier.enforcement(write_set, enforced=1).can_share_transaction:
             raise RetryBatch(Mode.ALONE)  # PRAGMA foreign_keys cannot change inside a transaction
         if mode is not Mode.ALONE or not write_set.is_applied_alone:
             return transaction.applier.apply(index, write_set, mode)
@@ -145,30 +147,39 @@ class ApplyPort(TransactionPort):
                 transaction.applier.record_captured(
                     index, transaction.capture.sink.changes, transaction.capture.sink.table_schemas
                 )
-            transaction.capture.sink.cut(0)
+            transaction.capture.sink.truncate(0)
 
     def release_space(self) -> None:
         """Truncate a large WAL, and the end of a vacuumed file. SQLite itself waits for later writes to do so.
 
-        Any other connection's truncation would look like a write to was_changed_elsewhere().
+        This connection has to do it, because was_changed_elsewhere() would take another one's truncation for a write.
         """
         transaction, path = self._transaction, self._transaction.file.path
         if not path or clock.monotonic() < self._releases_at:
             return
         self._releases_at = clock.monotonic() + RELEASE_INTERVAL
-        run, timeout = transaction.cursor.execute, transaction.database.pragma("busy_timeout")
+        busy_timeout = transaction.database.pragma("busy_timeout")
         with contextlib.suppress(OSError, sqlite3.Error), transaction.internal():  # the next call retries
-            [(pages,)], page_size = run("PRAGMA page_count").fetchall(), transaction.database.pragma("page_size")
-            if os.path.getsize(f"{path}-wal") <= LARGE_WAL and os.path.getsize(path) <= pages * page_size:
-                return
-            [(_, frames, copied)] = run("PRAGMA wal_checkpoint(PASSIVE)").fetchall()  # this blocks nobody
-            if frames == copied and transaction.write_lock.take_if_free():
-                try:
-                    run("PRAGMA busy_timeout = 0").fetchall()
-                    run("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-                finally:
-                    transaction.write_lock.release()
-                    run(f"PRAGMA busy_timeout = {timeout}").fetchall()
+            if self._has_unused_space(path):
+                self._truncate_files(busy_timeout)
+
+    def _has_unused_space(self, path: str) -> bool:
+        [(page_count,)] = self._transaction.cursor.execute("PRAGMA page_count").fetchall()
+        used_bytes = page_count * self._transaction.database.pragma("page_size")
+        return os.path.getsize(f"{path}-wal") > LARGE_WAL or os.path.getsize(path) > used_bytes
+
+    def _truncate_files(self, busy_timeout: int) -> None:
+        """Truncate only if that takes no waiting. A passive checkpoint, which blocks nobody, does the copying first."""
+        execute, write_lock = self._transaction.cursor.execute, self._transaction.write_lock
+        [(_, frames, copied_frames)] = execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
+        if frames != copied_frames or not write_lock.take_if_free():
+            return
+        try:
+            execute("PRAGMA busy_timeout = 0").fetchall()
+            execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        finally:
+            write_lock.release()
+            execute(f"PRAGMA busy_timeout = {busy_timeout}").fetchall()
 
     def was_changed_elsewhere(self) -> bool:
         """Raises DatabaseReplaced if the database file has been replaced or removed."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftlog.apply.transactions.table_schema import ForeignKey, TableSchema, quoted
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 
-MAX_SUSPECTS: Final = 10_000
+MAX_UNCHECKED: Final = 10_000  # references that are collected before the valid ones are dropped
 
 
 class References:
@@ -26,17 +26,24 @@ class References:
         self._cursor = cursor
         self._schema = schema
         # The references to check, in the order of the changes.
-        self._suspects: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
-        self._dangled = 0  # how many of them the last drop_valid() has left
+        self._unchecked: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
+        self._dangling_count = 0  # how many of them the last bound_memory() has left
         self._may_be_renamed = False  # whether a schema statement has run
-        self._tables: list[str] = []  # those before the last such statement, if a reference dangled then
+        self._tables_before: list[str] = []  # before the last such statement, if a reference dangled then
+
+    def involve(self, table_schema: TableSchema, changed: Sequence[int]) -> bool:
+        """Return whether any foreign key from or to this table uses a column at the `changed` positions."""
+        columns = {column for key in table_schema.foreign_keys for column in key.columns}
+        columns.update(column for key in self._schema.referring_to(table_schema.name) for column in key.parent_columns)
+        positions = {table_schema.positions[column] for column in columns if column in table_schema.positions}
+        return not positions.isdisjoint(changed)
 
     def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
         for key in table_schema.foreign_keys:
             positions = [table_schema.positions[column] for column in key.columns]
             if changed is None or not set(positions).isdisjoint(changed):
-                self.suspect(key, [image[position] for position in positions])
+                self.add(key, [image[position] for position in positions])
 
     def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
         """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
@@ -47,39 +54,42 @@ class References:
             if len(positions) != len(key.parent_columns):
                 continue
             if changed is None or not set(positions).isdisjoint(changed):
-                self.suspect(key, [image[position] for position in positions])
+                self.add(key, [image[position] for position in positions])
 
-    def suspect(self, key: ForeignKey, values: list[Any]) -> None:
+    def add(self, key: ForeignKey, values: list[Any]) -> None:
+        """Record a reference to check. One that contains NULL is always valid."""
         if values and None not in values:
-            self._suspects[key, tuple(values)] = None
+            self._unchecked[key, tuple(values)] = None
 
-    def drop_valid(self) -> None:
-        """Bound the memory of a large transaction. A later change that breaks a reference adds it again."""
-        if len(self._suspects) > max(MAX_SUSPECTS, 2 * self._dangled):
-            self._keep_dangling()
-            self._dangled = len(self._suspects)
+    def bound_memory(self) -> None:
+        """Drop the valid references if there are many. A later change that breaks a reference adds it again."""
+        if len(self._unchecked) > max(MAX_UNCHECKED, 2 * self._dangling_count):
+            self._drop_valid()
+            self._dangling_count = len(self._unchecked)
 
-    def dangling(self) -> str:
+    def describe_dangling(self) -> str:
         """Describe the first dangling reference, or return "" if there is none."""
-        for key, values in (suspect for suspect in self._suspects if self._dangles(*suspect)):
-            to = f"{key.parent}({', '.join(key.parent_columns)})"
-            return f"{key.table}({', '.join(key.columns)}) refers to {values!r}, which is not in {to}"
+        for key, values in self._unchecked:
+            if self._dangles(key, values):
+                child = f"{key.table}({', '.join(key.columns)})"
+                parent = f"{key.parent}({', '.join(key.parent_columns)})"
+                return f"{child} refers to {values!r}, which is not in {parent}"
         return ""
 
     def before_statement(self) -> None:
         """Discard the references that are valid, because the next schema statement may rename their tables."""
-        self._keep_dangling()
+        self._drop_valid()
         self._may_be_renamed = True
-        self._tables = self._schema.table_names() if self._suspects else []
+        self._tables_before = self._schema.table_names() if self._unchecked else []
 
-    def _keep_dangling(self) -> None:
-        self._suspects = {suspect: None for suspect in self._suspects if self._dangles(*suspect)}
+    def _drop_valid(self) -> None:
+        self._unchecked = dict.fromkeys(reference for reference in self._unchecked if self._dangles(*reference))
 
     def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
         if self._may_be_renamed:
             tables = {name.lower() for name in self._schema.table_names()}
             if key.table.lower() not in tables:  # the reference still dangles if its table was only renamed
-                return any(other.table not in self._tables for other in self._schema.referring_to(key.parent))
+                return any(other.table not in self._tables_before for other in self._schema.referring_to(key.parent))
             if key.parent.lower() not in tables:
                 return True
             if key not in self._schema.foreign_keys(key.table):

@@ -1,1 +1,1 @@
-"""Records what a transaction reads and writes, for its log entry. Start with writer.py."""
+"""Records what a transaction writes, for its log entry. Start with triggers.py."""

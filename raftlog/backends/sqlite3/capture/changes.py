@@ -25,10 +25,14 @@ _decode_step: Final = msgspec.msgpack.Decoder(Step).decode
 def _as_row(change: Captured) -> _Row:
     if not isinstance(change, tuple):
         return 0, 0, (), _encode(change)
-    return change[0], change[1], change[2], getattr(change[2], "columns", None)
+    operation, table, values = change
+    return operation, table, values, getattr(values, "columns", None)
 
 
-def _from_row(operation: int, table: int, values: tuple[Any, ...], extra: Any) -> Any:
+def _from_row(row: _Row) -> Any:
+    operation, table, values, extra = row
+    if extra is None:
+        return operation, table, values
     if isinstance(extra, bytes):
         return _decode_step(extra)
     assigned = Assigned(values)
@@ -40,10 +44,10 @@ class Changes:
     """Changes in the order in which they happened. Callers hold the connection's lock."""
 
     def __init__(self) -> None:
-        self._spool = Spool()  # the older changes, in encoded lists
-        self._starts = [0]  # the position of the first change of each of those lists, and last that of `_recent`
+        self._spool = Spool()  # the older changes, in encoded batches
+        self._starts = [0]  # the position of the first change of each of those batches, and last that of `_recent`
         self._recent: list[Captured] = []
-        self._size = 0  # of `_recent`, including changes that were cut
+        self._size = 0  # of `_recent`, including changes that were truncated
 
     def __len__(self) -> int:
         return self._starts[-1] + len(self._recent)
@@ -54,27 +58,28 @@ class Changes:
     def between(self, start: int, stop: int) -> Iterator[Captured]:
         for number in range(bisect_right(self._starts, start) - 1, bisect_right(self._starts, stop)):
             first = self._starts[number]
-            yield from islice(self._list(number), max(start - first, 0), stop - first)
+            yield from islice(self._batch(number), max(start - first, 0), stop - first)
 
     def append(self, change: Captured) -> None:
         """Raises OperationalError if the temporary file cannot be written."""
         if self._size > step_builder.PART_BYTES and self._recent:
             self._spool.append(_encode(list(map(_as_row, self._recent))))
             self._starts.append(len(self))
-            self._recent, self._size = [], 0
+            self._recent = []
+            self._size = 0
         self._recent.append(change)
         self._size += size_of(change)
 
-    def cut(self, length: int) -> None:
+    def truncate(self, length: int) -> None:
         """Discard all but the first `length` changes."""
         number = bisect_right(self._starts, length) - 1
         if number < len(self._spool):
-            self._recent = self._list(number)
+            self._recent = self._batch(number)
             self._spool.truncate(number)
             del self._starts[number + 1 :]
         del self._recent[length - self._starts[-1] :]
 
-    def _list(self, number: int) -> list[Captured]:
+    def _batch(self, number: int) -> list[Captured]:
         if number == len(self._spool):
             return self._recent
-        return [row[:3] if row[3] is None else _from_row(*row) for row in _decode_rows(self._spool[number])]
+        return list(map(_from_row, _decode_rows(self._spool[number])))

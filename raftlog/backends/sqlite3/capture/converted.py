@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftlog.apply.transactions.table_schema import TableSchema, quoted
-from raftlog.backends.sqlite3.schema.table_schema import Schema, is_numeric
+from raftlog.backends.sqlite3.schema.columns import is_numeric
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 
 def preserving_triggers(schema: Schema, number: int, table_schema: TableSchema) -> Iterator[str]:

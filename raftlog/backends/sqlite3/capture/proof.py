@@ -15,7 +15,8 @@ import msgspec
 
 from raftlog.apply.transactions.table_schema import ForeignKey, quoted
 from raftlog.apply.transactions.write_set import DELETE, Replay, Selection
-from raftlog.backends.sqlite3.schema.table_schema import Schema, affinity
+from raftlog.backends.sqlite3.schema.columns import affinity
+from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 BATCH: Final = 100  # rows
 
@@ -30,34 +31,45 @@ class Proof(NamedTuple):
     dangling: set[tuple[ForeignKey, tuple[Any, ...]]]
 
 
-def run_proved(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
+def run_with_proof(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
     """Run the statement. `keys` are foreign keys to watch: for a DELETE those to the table, and otherwise its own."""
     if step.selection is not None:
-        return _run_proved_by_keys(cursor, schema, step, step.selection)
-    columns, declared = schema.table(step.table).columns, schema.declared_types(step.table)
-    # An expression escapes Django's converters. For REAL columns, see findings/sqlite-returning-real.sh.
-    returned = [
-        f"{quoted(name)} * 1.0" if affinity(declared[name]) == "REAL" else f"+{quoted(name)}"
-        for name in (columns[position] for position in step.columns)
-    ]
-    width, places = len(returned), []
+        return _run_with_proof_by_keys(cursor, schema, step, step.selection)
+    returned = _checksum_expressions(schema, step)
+    width = len(returned)
+    # Each foreign key, and the slice of a returned row that says whether its reference dangles and has its values.
+    slices: list[tuple[ForeignKey, slice]] = []
     for key in keys:
-        check = _check(step.table, key, is_delete=step.operation == DELETE)
-        places.append((key, len(returned), len(returned) + len(check)))
-        returned += check
+        expressions = _reference_expressions(step.table, key, is_delete=step.operation == DELETE)
+        slices.append((key, slice(len(returned), len(returned) + len(expressions))))
+        returned += expressions
     listed = ", ".join(f"{value} AS c{number}" for number, value in enumerate(returned))
     cursor.execute(f"{step.sql} RETURNING {listed}", step.parameters)
+
     count, checksum, dangling = 0, 0, set()
     while rows := cursor.fetchmany(BATCH):
         count += len(rows)
-        checksum += sum(map(crc32, map(_encode, [row[:width] for row in rows] if keys else rows)))
-        dangling |= {(key, row[start + 1 : stop]) for key, start, stop in places for row in rows if row[start]}
+        values = [row[:width] for row in rows] if keys else rows
+        checksum += sum(map(crc32, map(_encode, values)))
+        for key, part in slices:
+            dangling.update((key, row[part][1:]) for row in rows if row[part.start])
     return Proof(count, checksum, dangling)
 
 
-def _run_proved_by_keys(cursor: sqlite3.Cursor, schema: Schema, step: Replay, selection: Selection) -> Proof:
-    table_schema = schema.table(step.table)
-    key = quoted(table_schema.columns[table_schema.key[0]])
+def _checksum_expressions(schema: Schema, step: Replay) -> list[str]:
+    """Return the step's columns as expressions, to which Django's converters don't apply."""
+    columns, declared = schema.table(step.table).columns, schema.declared_types(step.table)
+    expressions = []
+    for name in (columns[position] for position in step.columns):
+        if affinity(declared[name]) == "REAL":  # RETURNING may give an integer (findings/sqlite-returning-real.sh)
+            expressions.append(f"{quoted(name)} * 1.0")
+        else:
+            expressions.append(f"+{quoted(name)}")
+    return expressions
+
+
+def _run_with_proof_by_keys(cursor: sqlite3.Cursor, schema: Schema, step: Replay, selection: Selection) -> Proof:
+    key = quoted(schema.table(step.table).first_key_column)
     # A plain sum would not tell the keys 1 and 4 from 2 and 3. The moduli are primes below 2**31, so nothing overflows.
     scattered = f"({key} % 2147483647 * 1327217885 % 2147483647)"
     total = f"coalesce(sum({scattered} * {scattered} % 2147483629), 0)"
@@ -68,10 +80,14 @@ def _run_proved_by_keys(cursor: sqlite3.Cursor, schema: Schema, step: Replay, se
     return Proof(count, checksum, set())
 
 
-def _check(table: str, key: ForeignKey, *, is_delete: bool) -> list[str]:
+def _reference_expressions(table: str, key: ForeignKey, *, is_delete: bool) -> list[str]:
     """Return expressions for whether a changed row's reference dangles, and then for its values."""
-    own, other = (key.parent_columns, key.columns) if is_delete else (key.columns, key.parent_columns)
-    values = [f"+{quoted(table)}.{quoted(column)}" for column in own]
-    where = " AND ".join(f"raftlog_other.{quoted(name)} = {value}" for name, value in zip(other, values, strict=True))
-    exists = f"EXISTS (SELECT 1 FROM main.{quoted(key.table if is_delete else key.parent)} raftlog_other WHERE {where})"
-    return [exists if is_delete else f"{values[0]} IS NOT NULL AND NOT {exists}", *values]
+    if is_delete:  # the row was a parent
+        own_columns, other_table, other_columns = key.parent_columns, key.table, key.columns
+    else:
+        own_columns, other_table, other_columns = key.columns, key.parent, key.parent_columns
+    values = [f"+{quoted(table)}.{quoted(column)}" for column in own_columns]
+    matches = [f"raftlog_other.{quoted(name)} = {value}" for name, value in zip(other_columns, values, strict=True)]
+    has_match = f"EXISTS (SELECT 1 FROM main.{quoted(other_table)} raftlog_other WHERE {' AND '.join(matches)})"
+    dangles = has_match if is_delete else f"{values[0]} IS NOT NULL AND NOT {has_match}"
+    return [dangles, *values]

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable, quoted
-from raftlog.backends.sqlite3.schema.table_schema import Schema
+from raftlog.apply.transactions.table_schema import UnsupportedTable, quoted
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 
 MAX_ARGUMENTS: Final = 127  # of an SQL function
 
@@ -25,28 +25,29 @@ def in_parts(values: Sequence[str]) -> list[str]:
     return [", ".join(values[start : start + size]) for start in range(0, len(values), size)]
 
 
-def replacing_triggers(schema: Schema, number: int, table_schema: TableSchema) -> Iterator[str]:
+def replacing_triggers(schema: Schema, number: int, table_schema: SQLiteTable) -> Iterator[str]:
     """Yield the CREATE statements for a table's two triggers. `number` identifies the table to the SQL functions."""
-    *before, last = in_parts([f"raftlog_old.{quoted(column)}" for column in table_schema.columns])
-    calls = "".join(f"raftlog_part({part}), " for part in before)
-    found = " OR ".join(f"({condition})" for condition in _conflicts(schema, table_schema))
-    itself = " AND ".join(
-        f"raftlog_old.{quoted(table_schema.columns[position])} IS OLD.{quoted(table_schema.columns[position])}"
-        for position in table_schema.key
-    )
-    table = quoted(table_schema.name)
-    for name, event, others in (("raftlog_bi", "INSERT", ""), ("raftlog_bu", "UPDATE", f" AND NOT ({itself})")):
+    table = f"main.{quoted(table_schema.name)}"
+    *leading_parts, last_part = in_parts([f"raftlog_old.{quoted(column)}" for column in table_schema.columns])
+    calls = [*(f"raftlog_part({part})" for part in leading_parts), f"raftlog_conflicting({number}, {last_part})"]
+    conflicts = " OR ".join(f"({condition})" for condition in _conflicts(schema, table_schema))
+    is_updated_row = " AND ".join(f"raftlog_old.{key} IS OLD.{key}" for key in table_schema.quoted_key)
+    for prefix, event, condition in (
+        ("raftlog_bi", "INSERT", f"({conflicts})"),
+        ("raftlog_bu", "UPDATE", f"({conflicts}) AND NOT ({is_updated_row})"),
+    ):
         yield (
-            f'CREATE TEMP TRIGGER "{name}_{number}" BEFORE {event} ON main.{table} FOR EACH ROW BEGIN '
-            f"SELECT raftlog_writing({number}); SELECT {calls}raftlog_met({number}, {last}) "
-            f"FROM main.{table} AS raftlog_old WHERE ({found}){others}; END"
+            f'CREATE TEMP TRIGGER "{prefix}_{number}" BEFORE {event} ON {table} FOR EACH ROW BEGIN '
+            f"SELECT raftlog_writing({number}); "
+            f"SELECT {', '.join(calls)} FROM {table} AS raftlog_old WHERE {condition}; "
+            "END"
         )
 
 
-def _conflicts(schema: Schema, table_schema: TableSchema) -> Iterator[str]:
+def _conflicts(schema: Schema, table_schema: SQLiteTable) -> Iterator[str]:
     """Yield a condition for each key and unique index. The new row replaces every row that satisfies one of them."""
     if len(table_schema.key) == 1:
-        key = quoted(table_schema.columns[table_schema.key[0]])
+        key = quoted(table_schema.first_key_column)
         # SQLite reports -1 for a rowid that it has not chosen yet.
         yield f"raftlog_old.{key} = NEW.{key} AND NEW.{key} <> -1"
     for index in schema.indexes(table_schema.name):

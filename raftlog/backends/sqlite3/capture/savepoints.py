@@ -26,9 +26,12 @@ class Savepoints:
         if kind is StatementKind.SAVEPOINT:
             self.open.append((name.lower(), change_count))
             return change_count
+        # If several savepoints have the name, SQLite means the newest.
         position = max(position for position, (known, _) in enumerate(self.open) if known == name.lower())
         _, change_count = self.open[position]
-        del self.open[position if kind is StatementKind.RELEASE else position + 1 :]
+        del self.open[position + 1 :]
+        if kind is StatementKind.RELEASE:  # ROLLBACK TO leaves the savepoint itself open
+            del self.open[position]
         return change_count
 
     def recreate(self) -> None:

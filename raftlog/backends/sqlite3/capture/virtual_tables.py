@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from raftlog.apply.transactions.write_set import VirtualWrite
-from raftlog.backends.sqlite3.schema.virtual_tables import VirtualTables, varying
+from raftlog.backends.sqlite3.schema.virtual_tables import VirtualTables, find_nondeterministic
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.exceptions.database import NotReplicable
@@ -20,7 +20,7 @@ _STORED: Final = (type(None), int, float, str, bytes)
 
 
 def virtual_write(
-    cursor: sqlite3.Cursor, virtual_tables: VirtualTables, info: StatementInfo, sql: str, parameters: Any
+    cursor: sqlite3.Cursor, virtual_tables: VirtualTables, info: StatementInfo, parameters: Any
 ) -> VirtualWrite:
     """Return the statement as a step, with its parameters converted as SQLite stores them. Raises NotReplicable.
 
@@ -28,14 +28,14 @@ def virtual_write(
     take its rowid. `cursor` must be one of raftlog's own.
     """
     table = virtual_tables.named(info.target)
-    run = as_stored(cursor, parameters)
-    values = run.values() if isinstance(run, dict) else run
-    if function := varying(sqlite_tokens(sql), virtual_tables.views, values):
+    stored = as_stored(cursor, parameters)
+    values = stored.values() if isinstance(stored, dict) else stored
+    if function := find_nondeterministic(sqlite_tokens(info.sql), virtual_tables.views, values):
         raise NotReplicable(
             f"{function} in a statement on {table} would differ between hosts; pass its value as a parameter"
         )
     info.trigger_reads.add(table)
-    return VirtualWrite(table, sql, [run], read_pragmas(cursor))
+    return VirtualWrite(table, info.sql, [stored], read_pragmas(cursor))
 
 
 def as_stored(cursor: sqlite3.Cursor, parameters: Any) -> list[Any] | dict[str, Any]:

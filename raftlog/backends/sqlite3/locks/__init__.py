@@ -1,4 +1,1 @@
-"""The locks on a connection, on this host's database and on the cluster's.
-
-A transaction that holds its host's write lock for too long is paused (pause.py).
-"""
+"""The three locks of a writing transaction: its connection's, this host's write lock and the cluster's write lock."""

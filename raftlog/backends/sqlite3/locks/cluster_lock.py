@@ -26,7 +26,7 @@ class TransactionWriteLock:
     """The cluster's write lock as used by one connection. Not thread-safe.
 
     The methods that take the lock raise DatabaseLocked or TransactionNotProposed. The host's write lock must not be
-    held.
+    held, because the cluster's is granted only once this host has applied the log.
 
     Args:
         timeout: Returns the seconds to wait for other holders.
@@ -35,56 +35,78 @@ class TransactionWriteLock:
     def __init__(self, log: TransactionLog, timeout: Callable[[], float]) -> None:
         self._log = log
         self._timeout = timeout
-        # The lock of the open transaction, and that of an open schema editor.
-        self._own: HeldWriteLock | None = None
+        # The lock of the open transaction, and that of an open schema editor. Each is also None if the log has granted
+        # it without a claim, because another connection of this process has the schema lock.
+        self._transaction_lock: HeldWriteLock | None = None
         self._schema_lock: HeldWriteLock | None = None
-        # Whether the transaction has asked for the lock, and whether a schema change has. The log may have needed none.
-        self._was_asked = self.has_schema_lock = False
-        self._was_late = False  # whether the transaction took the lock only to commit
+        # Whether each of them has been granted, with or without a claim.
+        self._has_transaction_lock = False
+        self.has_schema_lock = False
+        self._is_only_for_commit = False  # whether the transaction wrote without the lock, and took it to commit
         # The lock is granted through the log, so the connection that applies the log must never wait for it.
         self.is_exempt = False
 
     @property
     def held(self) -> HeldWriteLock | None:
-        return self._own or self._schema_lock
+        return self._transaction_lock or self._schema_lock
 
     @property
-    def is_requested(self) -> bool:
-        """Whether take() would do nothing, because the lock was already requested or is not needed."""
-        return self._was_asked or self.has_schema_lock or self.is_exempt or self._log.is_inline
+    def loss(self) -> str:
+        """Why the lock has been lost, or ""."""
+        held = self.held
+        return held.loss if held is not None else ""
 
-    def before_write(self, *, attempt: int) -> None:
-        """Called before the first write.
+    @property
+    def is_needed(self) -> bool:
+        """Whether other hosts can write while this connection does, unless it takes the lock."""
+        return not self.is_exempt
 
-        Args:
-            attempt: The attempt number of an autocommit statement, which the backend retries; otherwise 0.
-        """
-        work = effects.current()
-        is_wanted = work.attempt > 1 if work and work.can_retry else not attempt
-        if is_wanted or attempt > 1:
-            self.take()
-
-    def take(self, *, is_schema_lock: bool = False) -> None:
-        """Take the lock until the transaction ends."""
-        if self.is_requested:
-            return
-        self._own = self._take(is_schema_lock=is_schema_lock)
-        self._was_asked = True
-
-    def take_to_commit(self, holder: str) -> None:
-        """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""
-        if self._was_asked or self.has_schema_lock:
-            raise lost(holder)
-        self._own, self._was_asked, self._was_late = self._take(is_schema_lock=False), True, True
+    @property
+    def is_optimistic(self) -> bool:
+        """Whether the transaction is without the lock, although it would need it to rule out conflicts."""
+        return not (self._has_transaction_lock or self.has_schema_lock) and self.is_needed
 
     @property
     def rules_out_conflicts(self) -> bool:
         """Whether the transaction has written under the lock, so that a conflict means that it has lost the lock."""
-        return self._own is not None and not self._was_late
+        return self._transaction_lock is not None and not self._is_only_for_commit
+
+    def before_write(self, statement_attempt: int) -> None:
+        """Take the lock for the transaction's first write, unless this is a first attempt that would be retried.
+
+        Args:
+            statement_attempt: The number of the attempt at a statement in autocommit mode, from 1. Otherwise 0.
+        """
+        work = effects.current()
+        if work is not None and work.can_retry:
+            may_be_optimistic = work.attempt == 1 and statement_attempt <= 1
+        else:
+            may_be_optimistic = statement_attempt == 1
+        if not may_be_optimistic:
+            self.take()
+
+    def take(self, *, is_schema_lock: bool = False) -> None:
+        """Take the lock until the transaction ends."""
+        if self.is_optimistic:
+            self._transaction_lock = self._take(is_schema_lock=is_schema_lock)
+            self._has_transaction_lock = True
+
+    def take_to_commit(self, holder: str) -> None:
+        """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""
+        if self._has_transaction_lock or self.has_schema_lock:
+            raise lost(holder)
+        self._transaction_lock = self._take(is_schema_lock=False)
+        self._has_transaction_lock = True
+        self._is_only_for_commit = True
 
     def _take(self, *, is_schema_lock: bool) -> HeldWriteLock | None:
         timeout = max(self._timeout(), SCHEMA_LOCK_TIMEOUT if is_schema_lock else 0.0)
-        return acquire_lock(lambda: self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock))
+        with forks.using_node:
+            held = self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock)
+            if held is not None:
+                # uWSGI's master stops its threads when it is not using the node, and one of them renews the lock.
+                forks.using_node.__enter__()
+        return held
 
     def check(self) -> None:
         """Raise WriteLockLost if the lock has been lost."""
@@ -93,30 +115,32 @@ class TransactionWriteLock:
 
     def release(self) -> None:
         """Release the lock at the end of the transaction."""
-        held, self._own = self._own, None
-        self._was_asked = self._was_late = False
-        release_lock(held)
+        held, self._transaction_lock = self._transaction_lock, None
+        self._has_transaction_lock = False
+        self._is_only_for_commit = False
+        _release(held)
 
     def lock_schema(self) -> None:
         """Take the schema lock until unlock_schema()."""
-        if not self.is_requested:
+        if self.is_optimistic:
             self._schema_lock = self._take(is_schema_lock=True)
             self.has_schema_lock = True
 
     def unlock_schema(self) -> None:
-        held, self._schema_lock, self.has_schema_lock = self._schema_lock, None, False
-        release_lock(held)
+        held, self._schema_lock = self._schema_lock, None
+        self.has_schema_lock = False
+        _release(held)
 
 
-def acquire_lock(request: Callable[[], HeldWriteLock | None]) -> HeldWriteLock | None:
-    """A lock counts as a use of the node until release_lock(), because uWSGI's master stops its threads when idle."""
-    with forks.using_node:
-        if (held := request()) is not None:
-            forks.using_node.__enter__()
-    return held
+class NoClusterLock(TransactionWriteLock):
+    """The lock of a test database. It is never taken, because the host's write lock orders all writers."""
+
+    @property
+    def is_needed(self) -> bool:
+        return False
 
 
-def release_lock(held: HeldWriteLock | None) -> None:
+def _release(held: HeldWriteLock | None) -> None:
     if held is not None:
         try:
             held.release()

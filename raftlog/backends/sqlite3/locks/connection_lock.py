@@ -15,22 +15,24 @@ from typing import Any, TypeVar
 
 Result = TypeVar("Result")
 
-# A forking thread holds the gate. Other threads must pass it to open a connection or to re-enter SQLite.
-gate = threading.Lock()
+# A forking thread holds this. Other threads take it to open a connection or to re-enter SQLite, and so wait for it.
+fork_lock = threading.Lock()
 
 
 class ConnectionLock:
-    """A connection's reentrant lock. `on_error` sees each error that leaves a `with` block, and may replace it."""
+    """A connection's reentrant lock."""
 
     # A query takes the lock four times, so `__enter__` is the RLock's own method for speed.
-    __slots__ = ("__enter__", "_lock", "_on_error", "acquire", "is_outside", "release")
+    __slots__ = ("__enter__", "_lock", "acquire", "is_outside", "on_error", "release")
 
-    def __init__(self, on_error: Callable[[BaseException], None]) -> None:
+    def __init__(self) -> None:
         self._lock = threading.RLock()
-        self.__enter__ = self.acquire = self._lock.acquire
+        self.__enter__ = self._lock.acquire
+        self.acquire = self._lock.acquire
         self.release = self._lock.release
-        self._on_error = on_error
-        # The holder is not inside SQLite, so other threads may fork. outside() clears this while holding the gate.
+        # Sees each error that leaves a `with` block, and may raise another instead. The Transaction sets it.
+        self.on_error: Callable[[BaseException], None] = lambda error: None
+        # Whether the holder is waiting outside SQLite, so that other threads may fork. It is cleared under `fork_lock`.
         self.is_outside = False
 
     def outside(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
@@ -39,12 +41,12 @@ class ConnectionLock:
         try:
             return wait(*arguments, **keywords)
         finally:
-            with gate:
+            with fork_lock:
                 self.is_outside = False
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:
             if error is not None:
-                self._on_error(error)
+                self.on_error(error)
         finally:
             self.release()

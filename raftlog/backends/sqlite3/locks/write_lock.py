@@ -18,6 +18,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from raftlog.backends.sqlite3.locks.watchdog import watchdog
 from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.raft.log.access import open_beside
 from raftlog.utils import clock, forks
@@ -28,8 +29,8 @@ logger = logging.getLogger("raftlog.apply")
 FIRST_POLL: Final = 0.0001  # seconds between attempts to take a lock, doubled up to LAST_POLL
 LAST_POLL: Final = 0.004
 LONG_WAIT: Final = 2.0  # seconds; the node reports a problem if the state machine waits longer
-
-OnExpired = Callable[[], float | None]
+_PID_WIDTH: Final = 20
+_MAX_DESCRIPTION_BYTES: Final = 400
 
 # Name of an in-memory database -> its lock. It is changed by a single setdefault(), which is atomic.
 _memory_locks: dict[str, threading.Lock] = {}
@@ -53,9 +54,9 @@ class WriteLock:
         self._holds_queue = False  # whether release() must release `_queue`, too
         # Three lock files. A writer holds `_queue` until it releases the write lock, while other writers wait for it.
         # The state machine holds `_first` while it waits for the write lock, so that no writer can overtake it.
-        self._write_lock, self._queue, self._first = (
-            _FileLock(f"{database}-write-lock{suffix}", database) for suffix in ("", "-queue", "-first")
-        )
+        self._write_lock = _FileLock(f"{database}-write-lock", database)
+        self._queue = _FileLock(f"{database}-write-lock-queue", database)
+        self._first = _FileLock(f"{database}-write-lock-first", database)
         if in_memory:
             self._lock = _memory_locks.setdefault(database, threading.Lock())
         _write_locks.add(self)
@@ -77,9 +78,14 @@ class WriteLock:
             with Wait(WaitEvent.LOCK, holder=self._describe_holder):
                 if not self._take_queued(clock.monotonic() + timeout, ahead):
                     return False
-        os.pwrite(self._write_lock.open(), b"%-20d\n%b\n" % (os.getpid(), owner().encode(errors="replace")), 0)
+        self._write_holder()
         self.held = True
         return True
+
+    def _write_holder(self) -> None:
+        """Write two lines into the lock file: the PID in a field of fixed width, and a description of the process."""
+        text = f"{os.getpid():<{_PID_WIDTH}}\n{owner()}\n"
+        os.pwrite(self._write_lock.open(), text.encode(errors="replace"), 0)
 
     def take_if_free(self) -> bool:
         """Take the lock of a database file for a moment, unless that would mean waiting."""
@@ -131,14 +137,15 @@ class WriteLock:
 
     def holder_pid(self) -> int:
         """Return the PID that last took the write lock, or 0 if unknown. It may have released the lock since."""
-        text = os.pread(self._write_lock.open(), 20, 0).strip()
+        text = os.pread(self._write_lock.open(), _PID_WIDTH, 0).strip()
         return int(text) if text.isdigit() else 0
 
     def _describe_holder(self) -> str:
         try:
-            holder = os.pread(self._write_lock.open(), 400, 21).partition(b"\n")[0].decode(errors="replace")
+            rest = os.pread(self._write_lock.open(), _MAX_DESCRIPTION_BYTES, _PID_WIDTH + 1)
         except OSError:  # the connection has been closed meanwhile
             return ""
+        holder = rest.partition(b"\n")[0].decode(errors="replace")
         return f"{holder} holds this host's write lock"
 
     def waits_for(self) -> str:
@@ -172,7 +179,8 @@ class WriteLock:
 
     def forked(self) -> None:
         """In a forked child, only close the descriptors, because they share their locks with the parent's."""
-        self.held = self._holds_queue = False
+        self.held = False
+        self._holds_queue = False
         self.close()
 
 
@@ -234,71 +242,14 @@ def is_stopped(pid: int) -> bool:
         stat = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
         return False
-    return stat.rpartition(")")[2].split()[0] in "Tt"
+    state = stat.rpartition(")")[2].split()[0]  # the field after the program's name, which is in parentheses
+    return state in ("T", "t")
 
 
-class Watchdog:
-    """Runs a callback for each write lock that is held past its limit, using one thread per process.
-
-    A callback must not block. If it returns a number, it is called again after that many seconds.
-    """
-
-    def __init__(self) -> None:
-        self.start_over()
-
-    def start_over(self) -> None:
-        """Reset to having no thread and no write locks. A forked child calls this, because it inherits neither."""
-        # Protects the fields below. Callbacks run without it.
-        self._condition = threading.Condition()
-        # Write lock -> its deadline, and the callback.
-        self._watched: dict[WriteLock, tuple[float, OnExpired]] = {}
-        self._thread: threading.Thread | None = None  # started by the first watch(), and never stopped
-        # When the thread will next wake up, or infinity if it is idle. A later deadline does not need to wake it.
-        self._wakes_at = float("inf")
-
-    def watch(self, write_lock: WriteLock, limit: float, on_expired: OnExpired) -> None:
-        if forks.is_uwsgi_master():  # a thread that wakes during its fork would leave the child without the GIL
-            return
-        deadline = clock.monotonic() + limit
-        with self._condition:
-            self._watched[write_lock] = (deadline, on_expired)
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="raftlog-lock-watchdog", daemon=True)
-                self._thread.start()
-            elif deadline < self._wakes_at:
-                self._condition.notify()
-
-    def forget(self, write_lock: WriteLock) -> None:
-        with self._condition:
-            self._watched.pop(write_lock, None)
-
-    def _run(self) -> None:
-        while True:
-            self._call_expired()  # in a function, so that no local variable keeps a write lock from being collected
-
-    def _call_expired(self) -> None:
-        with self._condition:
-            expired = self._wait()
-        for write_lock, on_expired in expired:
-            if (delay := on_expired()) is not None:
-                with self._condition:
-                    self._watched.setdefault(write_lock, (clock.monotonic() + delay, on_expired))
-
-    def _wait(self) -> list[tuple[WriteLock, OnExpired]]:
-        now = clock.monotonic()
-        expired = [write_lock for write_lock, (deadline, _) in self._watched.items() if deadline <= now]
-        if not expired:
-            self._wakes_at = min((deadline for deadline, _ in self._watched.values()), default=float("inf"))
-            self._condition.wait(self._wakes_at - now if self._watched else None)
-        return [(write_lock, self._watched.pop(write_lock)[1]) for write_lock in expired]
-
-
-watchdog = Watchdog()
 _write_locks: weakref.WeakSet[WriteLock] = weakref.WeakSet()
 
 
 def _after_fork_in_child() -> None:
-    watchdog.start_over()
     for write_lock in list(_write_locks):
         write_lock.forked()
 

@@ -1,1 +1,1 @@
-"""Schema changes: which tables they have altered, and whether every host can repeat them."""
+"""Reads the schema of a database, and finds what a schema change has altered. Start with table_schema.py."""

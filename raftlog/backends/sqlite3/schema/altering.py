@@ -8,28 +8,50 @@ or if there are few (rule: the origin's rows).
 from __future__ import annotations
 
 import sqlite3
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.altered import KeptTable
-from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus
+from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import Definition, is_replicated, quoted
 from raftlog.apply.transactions.write_set import Altered, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.capture.triggers import Capture
-from raftlog.backends.sqlite3.db_config import has_open_transaction
+from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.replayable import copies_only
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 
 
-class Altering:
+class _StoredTable(NamedTuple):
+    root_page: int
+    sql: str
+
+
+class Classification(NamedTuple):
+    """The tables that a transaction has altered, created or dropped."""
+
+    unread: list[Altered]  # those that get the same rows on every host, so that the entry needs none of them
+    copied: list[KeptTable]  # the others, with a copy of their rows
+
+    @property
+    def are_small(self) -> bool:
+        """Whether the entry can contain all rows of the copied tables."""
+        return all(table.size <= altered.SMALL for table in self.copied)
+
+    def describe(self, after_dry_run: TableRows | None = None) -> list[Altered]:
+        """Return WriteSet.altered. After a dry run, that includes the values in which its result differs."""
+        return self.unread + [table.altered(after_dry_run) for table in self.copied]
+
+
+class AlteredTables:
     """Tracks the altered tables of one connection's transaction. Callers are inside the transaction's internal()."""
 
     def __init__(self, cursor: sqlite3.Cursor, applier: TransactionApplier, capture: Capture) -> None:
         self._applier = applier
         self._cursor = cursor
         self._capture = capture
-        self._tables: dict[str, tuple[int, str]] = {}  # the root page and SQL of each, before the current statement
+        self._tables: dict[str, _StoredTable] = {}  # before the current statement
         self.clear()
 
     def clear(self) -> None:
@@ -52,68 +74,68 @@ class Altering:
     def after_statement(self, sql: str, parameters: Any, info: StatementInfo) -> set[str]:
         """Record a schema statement's effects, and return the tables in which it may have broken references."""
         before, after = self._tables, self._read_tables()
-        filled = {name for name in after if name not in before or before[name][0] != after[name][0]}
+        # The tables that rows were written into, and those whose columns were changed in place.
+        filled = {name for name in after if name not in before or before[name].root_page != after[name].root_page}
         filled |= info.writes & after.keys()
-        reshaped = {name for name in after.keys() - filled if before[name] != after[name]}
-        changed = filled | reshaped  # rows were written into the former, and the latter had columns changed in place
+        redefined = {name for name in after.keys() - filled if before[name] != after[name]}
+        changed = filled | redefined
         self._changed |= changed
         if self._computed:  # the new rows may stem from values that an earlier statement has computed
             self._computed |= filled
         if changed and self._computes(sql, parameters, info):
             self._computed.update(filter(self._has_rows, changed))
-        return filled | (before.keys() - after.keys()) | (reshaped if info.has_references else set())
+        to_check = filled | (before.keys() - after.keys())
+        if info.has_references:
+            to_check |= redefined
+        return to_check
 
     def _computes(self, sql: str, parameters: Any, info: StatementInfo) -> bool:
+        """Return whether the statement may give existing rows values that differ between hosts."""
         if info.may_be_large and info.word == "INSERT":
-            table = next((name for name in info.writes if name.lower() == info.target), "")
-            return not copies_only(self._cursor, self._capture.schema, sql, parameters, table)
+            return not copies_only(self._cursor, self._capture.schema, sql, parameters, info.declared_target())
         return info.word != "ALTER"  # SQLite adds a column to existing rows only with a constant default
 
-    def _read_tables(self) -> dict[str, tuple[int, str]]:
+    def _read_tables(self) -> dict[str, _StoredTable]:
         rows = self._cursor.execute("SELECT name, rootpage, sql FROM main.sqlite_master WHERE type = 'table'")
-        return {name: (page, sql) for name, page, sql in rows.fetchall() if page and is_replicated(name)}
+        return {name: _StoredTable(page, sql) for name, page, sql in rows.fetchall() if page and is_replicated(name)}
 
     def _has_rows(self, table: str) -> bool:
         return bool(self._cursor.execute(f"SELECT 1 FROM main.{quoted(table)} LIMIT 1").fetchall())
 
-    def classify(self) -> tuple[list[Altered], list[KeptTable]]:
-        """Return the tables that were altered, created or dropped: those that need no reading, and the others."""
+    def classify(self) -> Classification:
+        """Call this before the transaction is rolled back, because it copies rows."""
         schema, before = self._applier.schema, self._before or {}
         schema.forget()
         after = schema.definitions()
         changed = self._changed & after.keys()
         names = changed | {name for name in before.keys() | after.keys() if before.get(name) != after.get(name)}
-        rows, unread, kept = self._applier.rows, [], []
+        rows = self._applier.rows
+        unread, copied = [], []
         for name in sorted(names):
             table_schema = rows.table_schema_of(name)
             if table_schema is None or name in self._computed:
-                kept.append(KeptTable(rows, name))
+                copied.append(KeptTable(rows, name))
             elif name in before and name not in changed and before[name].rows == after[name].rows:
                 unread.append(Altered(name, None, is_unchanged=True))
             elif rows.is_small(table_schema):
-                kept.append(KeptTable(rows, name))
+                copied.append(KeptTable(rows, name))
             else:
                 unread.append(Altered(name, None))
-        return unread, kept
+        return Classification(unread, copied)
 
-    def dry_run(
-        self, write_set: WriteSet, unread: list[Altered], kept: list[KeptTable], *, applies_inline: bool
-    ) -> ApplyResult:
+    def dry_run(self, write_set: WriteSet, tables: Classification) -> ApplyResult:
         """Apply the entry as every host will, then roll it back. Raises the database's own errors.
 
-        This adds the result of classify() to the write set, with the rows that the altered tables must contain. Call it
-        outside a transaction, holding the host's write lock.
+        The values that come out differently the second time are added to the write set. Call this outside a
+        transaction, holding the host's write lock.
         """
-        write_set.altered = unread + [table.altered(None) for table in kept]
-        if applies_inline and all(table.size <= altered.SMALL for table in kept):
-            return APPLIED  # small tables are sent whole, and an inline log reports an error without a dry run
         applier = self._applier
         self._cursor.execute("BEGIN IMMEDIATE")
         try:
             self._capture.drop()
             apply_result = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set)
             if apply_result.kind is ApplyStatus.APPLIED:
-                write_set.altered = unread + [table.altered(applier.rows) for table in kept]
+                write_set.altered = tables.describe(applier.rows)
         finally:
             if has_open_transaction(self._cursor.connection):
                 self._cursor.execute("ROLLBACK")

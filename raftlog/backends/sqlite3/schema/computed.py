@@ -10,50 +10,48 @@ import sqlite3
 from typing import Final
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.sql.tokens import TokenKind, sqlite_tokens
+from raftlog.backends.sqlite3.schema.columns import GENERATED_STORED, GENERATED_VIRTUAL, read_columns
+from raftlog.sql.files import load_sql
+from raftlog.sql.tokens import Words, sqlite_tokens
 
-_VIRTUAL, _STORED = 2, 3  # generated columns in PRAGMA table_xinfo
-_EXPRESSION: Final = -2  # in position of a column's number in PRAGMA index_xinfo
+_EXPRESSION: Final = -2  # in place of a column's number in PRAGMA index_xinfo
+_SQL: Final = load_sql(__name__, expression=_EXPRESSION, generated_virtual=GENERATED_VIRTUAL)
 
 
 def computed_values(connection: sqlite3.Connection, table: str) -> dict[str, str]:
     """Return the SQL of each value computed from a row, by label. Part 0 of an index is its condition."""
-    columns = connection.execute("SELECT name, hidden FROM pragma_table_xinfo(?, 'main')", (table,)).fetchall()
-    found = {name: quoted(name) for name, hidden in columns if hidden in (_VIRTUAL, _STORED)}
-    indexes = "SELECT name, sql FROM main.sqlite_master WHERE type = 'index' AND tbl_name = ? AND sql NOT NULL"
-    for index, sql in connection.execute(indexes, (table,)).fetchall():
+    found = {
+        column.name: quoted(column.name)
+        for column in read_columns(connection, table)
+        if column.hidden in (GENERATED_VIRTUAL, GENERATED_STORED)
+    }
+    for index, sql in connection.execute(_SQL["index_definitions"], (table,)).fetchall():
         parts, condition = _parts_of_index(sql)
         if condition:
             found[f"index {index}, part 0"] = f"CASE WHEN {condition} THEN 1 END"
-        numbers = "SELECT seqno FROM pragma_index_xinfo(?, 'main') WHERE cid = ?"
-        for (number,) in connection.execute(numbers, (index, _EXPRESSION)).fetchall():
+        for (number,) in connection.execute(_SQL["expressions_of_index"], (index,)).fetchall():
             found[f"index {index}, part {number + 1}"] = f"CASE WHEN {condition or 1} THEN {parts[number]} END"
     return dict(sorted(found.items()))
 
 
 def has_computed_keys(connection: sqlite3.Connection, table: str) -> bool:
     """Whether the content or the order of an index of this SQLite table depends on the host that built it."""
-    sql = """
-        SELECT 1 FROM pragma_index_list(:table, 'main') AS list, pragma_index_xinfo(list.name, 'main') AS part
-        WHERE list.partial OR part.cid = :expression OR upper(part.coll) NOT IN ('BINARY', 'NOCASE', 'RTRIM')
-            OR part.cid IN (SELECT cid FROM pragma_table_xinfo(:table, 'main') WHERE hidden = :virtual)"""
-    return bool(connection.execute(sql, {"table": table, "expression": _EXPRESSION, "virtual": _VIRTUAL}).fetchall())
+    return bool(connection.execute(_SQL["computed_index_parts"], {"table": table}).fetchall())
 
 
 def _parts_of_index(sql: str) -> tuple[list[str], str]:
-    """The indexed expressions and the condition of a CREATE INDEX statement. No PRAGMA returns them."""
-    tokens = sqlite_tokens(sql)
-    parts: list[str] = []
-    depth = first = 0
-    for position, token in enumerate(tokens):
-        symbol = token.text if token.kind == TokenKind.OTHER else ""
-        if depth == 1 and symbol in (",", ")"):
-            has_order = tokens[position - 1][:2] in ((TokenKind.WORD, "ASC"), (TokenKind.WORD, "DESC"))
-            parts.append(sql[tokens[first].start : tokens[position - 1 - has_order].stop])
-            if symbol == ")":
-                rest = tokens[position + 2 :]  # after WHERE
-                return parts, sql[rest[0].start : rest[-1].stop] if rest else ""
-        depth += (symbol == "(") - (symbol == ")")
-        if depth == 1 and symbol in ("(", ","):
-            first = position + 1
-    return parts, ""
+    """Return the indexed expressions and the condition of a CREATE INDEX statement. No PRAGMA reports them."""
+    words = Words(sqlite_tokens(sql))
+    tokens = words.tokens
+    opening = words.find(("(",))
+    closing = words.behind_parentheses(opening) - 1
+    listed = Words(tokens[opening + 1 : closing])
+    commas = [position for position in listed.at_top() if listed[position] == ","]
+    parts = []
+    first = 0
+    for stop in [*commas, len(listed)]:
+        last = stop - 2 if listed[stop - 1] in ("ASC", "DESC") else stop - 1
+        parts.append(sql[listed.tokens[first].start : listed.tokens[last].stop])
+        first = stop + 1
+    condition = tokens[closing + 2 :]  # after WHERE
+    return parts, sql[condition[0].start : condition[-1].stop] if condition else ""

@@ -18,7 +18,7 @@ REQUEST: Final = "modules"  # {} -> names of the modules that a node's SQLite ha
 TIMEOUT: Final = 2.0  # seconds
 
 
-def require(settings: Settings, modules: Iterable[str]) -> None:
+def require_modules(settings: Settings, modules: Iterable[str]) -> None:
     """Raise NotReplicable if a host lacks one of the modules. Hosts that do not respond are skipped."""
     try:
         members = fetch_status(settings, timeout=TIMEOUT).members

@@ -26,16 +26,17 @@ from raftlog.apply.transactions.table_schema import (
     is_replicated,
     quoted,
 )
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.schema.columns import ORDINARY, affinity, is_numeric, key_columns, read_columns
 from raftlog.backends.sqlite3.schema.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
 
 _ROWID_NAMES: Final = ("rowid", "_rowid_", "oid")
 _DEFERRED: Final = re.compile(r"DEFERRABLE\s+INITIALLY\s+DEFERRED", re.IGNORECASE)
 _REFERENCES: Final = re.compile(r"\bREFERENCES\b", re.IGNORECASE)
-_ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\s+(FAIL|ROLLBACK)\b", re.IGNORECASE)
-_RESOLVES: Final = re.compile(r"\bON\s+CONFLICT\s+(IGNORE|REPLACE)\b", re.IGNORECASE)
+_FAILS_PARTLY: Final = re.compile(r"\bON\s+CONFLICT\s+(FAIL|ROLLBACK)\b", re.IGNORECASE)
+_RESOLVES_CONFLICTS: Final = re.compile(r"\bON\s+CONFLICT\s+(IGNORE|REPLACE)\b", re.IGNORECASE)
 
-
+UNKNOWN_VERSION: Final = -1  # in place of a PRAGMA schema_version
 FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the table from the application."
 
 
@@ -59,12 +60,33 @@ class Index(NamedTuple):
         return not self.is_partial and all(collation.upper() == "BINARY" for collation in self.collations)
 
 
+class _KeyPart(NamedTuple):
+    """One row of PRAGMA foreign_key_list, which describes one column of a foreign key."""
+
+    key_id: int
+    position: int
+    parent: str
+    column: str
+    parent_column: str | None
+    on_update: str
+    on_delete: str
+    match: str
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class SQLiteTable(TableSchema):
     """A TableSchema with SQLite's statements for its rows. It is immutable, so their texts are cached."""
 
     # An INTEGER PRIMARY KEY without AUTOINCREMENT, in lower case, or "". SQLite continues from its highest value.
     rowid_key: str = field(default="", kw_only=True)
+
+    @property
+    def first_key_column(self) -> str:
+        return self.columns[self.key[0]]
+
+    @property
+    def quoted_key(self) -> list[str]:
+        return [quoted(self.columns[position]) for position in self.key]
 
     @lru_cache(maxsize=1024)  # noqa: B019
     def select(self) -> str:
@@ -79,7 +101,8 @@ class SQLiteTable(TableSchema):
     @lru_cache(maxsize=1024)  # noqa: B019
     def insert(self) -> str:
         listed = ", ".join(map(quoted, self.columns))
-        return f"INSERT INTO main.{quoted(self.name)} ({listed}) VALUES ({', '.join('?' * len(self.columns))})"
+        placeholders = ", ".join("?" * len(self.columns))
+        return f"INSERT INTO main.{quoted(self.name)} ({listed}) VALUES ({placeholders})"
 
     def delete_by_key(self) -> str:
         return f"DELETE FROM main.{quoted(self.name)} WHERE {self._equalities(self.key, ' AND ')}"
@@ -93,24 +116,8 @@ class SQLiteTable(TableSchema):
         return separator.join(f"{quoted(self.columns[position])} = ?" for position in positions)
 
 
-def affinity(declared: str) -> str:
-    """Return a declared type's affinity, following section 3.1 of https://www.sqlite.org/datatype3.html."""
-    declared = declared.upper()
-    if "INT" in declared:
-        return "INTEGER"
-    if any(word in declared for word in ("CHAR", "CLOB", "TEXT")):
-        return "TEXT"
-    if "BLOB" in declared or not declared:
-        return "BLOB"
-    return "REAL" if any(word in declared for word in ("REAL", "FLOA", "DOUB")) else "NUMERIC"
-
-
-def is_numeric(declared: str) -> bool:
-    return affinity(declared) not in ("TEXT", "BLOB")
-
-
 def _comparable_type(declared: str, sql: str) -> type | None:
-    # Under a collation, two different strings may compare equal.
+    """See TableSchema.comparable. Text doesn't count under a collation, where different strings may be equal."""
     found = {"INTEGER": int, "TEXT": str}.get(affinity(declared))
     return None if found is str and re.search(r"\bCOLLATE\b", sql, re.IGNORECASE) else found
 
@@ -129,16 +136,14 @@ class Schema:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._cursor = connection.cursor(sqlite3.Cursor)
         self._cursor.row_factory = None
-        # The version at which everything below was read, or -1 if unknown.
-        self.version = -1
+        self.version = UNKNOWN_VERSION  # at which everything below was read
         self._table_schemas: dict[str, SQLiteTable] = {}
         # Lowercase parent name -> the foreign keys that refer to it, or None if not read yet.
         self._referring: dict[str, list[ForeignKey]] | None = None
-        # Table -> has_plain_references().
-        self._plain: dict[str, bool] = {}
+        self._has_plain_references: dict[str, bool] = {}
         self._orphan_queries: dict[ForeignKey, str] = {}
         # These are None until they are read.
-        self._stored: dict[str, tuple[str, str]] | None = None  # see _declaration()
+        self._declarations: dict[str, tuple[str, str]] | None = None  # see _declaration()
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
         self._virtual_tables: VirtualTables | None = None
@@ -168,20 +173,21 @@ class Schema:
 
     def forget(self) -> None:
         self._is_fixed = False
-        self.version = -1
+        self.version = UNKNOWN_VERSION
         self._table_schemas.clear()
-        self._plain.clear()
+        self._has_plain_references.clear()
         self._orphan_queries.clear()
         self._referring = None
-        self._has_triggers = self._stored = None
-        self._virtual_tables = self._triggered = None
+        self._declarations = None
+        self._has_triggers = None
+        self._triggered = None
+        self._virtual_tables = None
 
     def table(self, name: str) -> SQLiteTable:
         """Return a table's schema. Raises UnsupportedTable, or KeyError if the table does not exist."""
-        table_schema = self._table_schemas.get(name)
-        if table_schema is None:
-            table_schema = self._table_schemas[name] = self._load(name)
-        return table_schema
+        if name not in self._table_schemas:
+            self._table_schemas[name] = self._load(name)
+        return self._table_schemas[name]
 
     def find(self, name: str) -> SQLiteTable | None:
         """Return None for a view or a missing or unsupported table. A write to it raises the actual error."""
@@ -212,7 +218,8 @@ class Schema:
     def triggered(self) -> set[str]:
         """Tables whose triggers may write to ordinary tables, or refuse rows."""
         if self._triggered is None:
-            self._triggered = {table for name, table, _ in self._rows(TRIGGERS) if name not in self.virtual_tables.pure}
+            harmless = self.virtual_tables.virtual_only_triggers
+            self._triggered = {table for name, table, _ in self._rows(TRIGGERS) if name not in harmless}
         return self._triggered
 
     def is_view(self, name: str) -> bool:
@@ -226,13 +233,17 @@ class Schema:
         """Map each table to the SQL and root pages of the table itself, and of its indexes and triggers."""
         found: dict[str, Definition] = {}
         rows = self._rows("SELECT tbl_name, name, rootpage, sql FROM main.sqlite_master ORDER BY tbl_name, type, name")
-        spelled = {sql: table for _, table, sql in self._rows(TRIGGERS)}
-        for typed, name, place, sql in rows:
-            table = spelled.get(sql, typed)
-            if is_replicated(table) and table not in self.virtual_tables.shadows:
-                own, rest = found.get(table, ("", ""))
-                text = f"{name}\0{place}\0{sql}\0"
-                found[table] = Definition(text, rest) if name == table and not own else Definition(own, rest + text)
+        table_of_trigger = {sql: table for _, table, sql in self._rows(TRIGGERS)}  # spelled as the table declares it
+        for table_as_typed, name, root_page, sql in rows:
+            table = table_of_trigger.get(sql, table_as_typed)
+            if not is_replicated(table) or table in self.virtual_tables.shadows:
+                continue
+            of_table, of_others = found.get(table, ("", ""))
+            text = f"{name}\0{root_page}\0{sql}\0"
+            if name == table and not of_table:
+                found[table] = Definition(text, of_others)
+            else:
+                found[table] = Definition(of_table, of_others + text)
         return found
 
     def referring_to(self, parent: str) -> list[ForeignKey]:
@@ -246,11 +257,10 @@ class Schema:
 
     def has_plain_references(self, name: str) -> bool:
         """Whether all foreign keys from and to this table are plain."""
-        found = self._plain.get(name)
-        if found is None:
+        if name not in self._has_plain_references:
             keys = [*self.foreign_keys(name), *self.referring_to(name)]
-            found = self._plain[name] = all(key.is_plain for key in keys)
-        return found
+            self._has_plain_references[name] = all(key.is_plain for key in keys)
+        return self._has_plain_references[name]
 
     def orphan_query(self, key: ForeignKey) -> str:
         """Return a query for a child row that has the values in its parameters, and no parent.
@@ -288,25 +298,23 @@ class Schema:
         if not sql:
             raise KeyError(name)
         self._check_supported(name, sql)
-        info = self._rows(f"PRAGMA main.table_xinfo({quoted(name)})")
-        stored = [row for row in info if row[6] == 0]
-        columns = tuple(row[1] for row in stored)
-        in_key = sorted((row[5], position) for position, row in enumerate(stored) if row[5])
-        key = tuple(position for _, position in in_key)
+        all_columns = read_columns(self._cursor, name)
+        stored = [column for column in all_columns if column.hidden == ORDINARY]
+        columns = tuple(column.name for column in stored)
+        in_key = key_columns(stored)
         indexes = self.indexes(name)
         has_index_of_key = any(index.is_key for index in indexes)
         # In a rowid table, SQLite allows NULL as a primary key, even in several rows. A key that is the rowid or is NOT
         # NULL is safe.
-        if any(not stored[position][3] for position in key) and has_index_of_key:
-            key = ()
-        hidden_key = not key
+        may_be_null = has_index_of_key and not all(column.not_null for column in in_key)
+        hidden_key = not in_key or may_be_null
         if hidden_key:
-            columns = (self._rowid_name(name, {row[1].lower() for row in info}), *columns)
-            key = (0,)
+            columns = (self._rowid_name(name, {column.name.lower() for column in all_columns}), *columns)
         positions = {column: position for position, column in enumerate(columns)}
+        key = (0,) if hidden_key else tuple(positions[column.name] for column in in_key)
         autoincrement = columns[key[0]] if re.search(r"\bAUTOINCREMENT\b", sql, re.IGNORECASE) else ""
         is_rowid = not (autoincrement or hidden_key or has_index_of_key)
-        described = [name, list(columns), [row[2] for row in stored], list(key)]
+        described = [name, list(columns), [column.declared_type for column in stored], list(key)]
         return SQLiteTable(
             name=name,
             columns=columns,
@@ -315,21 +323,28 @@ class Schema:
             unique=_unique_positions(indexes, positions, key),
             foreign_keys=tuple(self.foreign_keys(name)),
             autoincrement=autoincrement,
-            comparable={row[1]: kind for row in stored if (kind := _comparable_type(row[2], sql))},
+            comparable={
+                column.name: kind for column in stored if (kind := _comparable_type(column.declared_type, sql))
+            },
             digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
             positions=positions,
             indexes=[(index.columns if index.is_plain else ("",), index.is_unique) for index in indexes],
             watched=self.virtual_tables.watched(name, columns),
-            resolves=bool(_RESOLVES.search(sql)),
+            resolves=bool(_RESOLVES_CONFLICTS.search(sql)),
             rowid_key=columns[key[0]].lower() if is_rowid else "",
         )
 
     def indexes(self, name: str) -> list[Index]:
         found = []
         for _, index, is_unique, origin, is_partial in self._rows(f"PRAGMA main.index_list({quoted(name)})"):
-            parts = [row for row in self._rows(f"PRAGMA main.index_xinfo({quoted(index)})") if row[5]]
-            columns, collations = tuple(row[2] or "" for row in parts), tuple(row[4] for row in parts)
-            found.append(Index(index, columns, collations, bool(is_unique), bool(is_partial), origin == "pk"))
+            columns, collations = [], []
+            for _, _, column, _, collation, is_indexed in self._rows(f"PRAGMA main.index_xinfo({quoted(index)})"):
+                if is_indexed:  # otherwise it only leads from the index to the row
+                    columns.append(column or "")
+                    collations.append(collation)
+            found.append(
+                Index(index, tuple(columns), tuple(collations), bool(is_unique), bool(is_partial), origin == "pk")
+            )
         return found
 
     def _check_supported(self, name: str, sql: str) -> None:
@@ -340,7 +355,7 @@ class Schema:
             )
         if reason := self.virtual_tables.refused.get(name):
             raise UnsupportedTable(f"{reason}, so it cannot be replicated. {FILL_OTHERWISE}")
-        if match := _ON_CONFLICT.search(sql):
+        if match := _FAILS_PARTLY.search(sql):
             raise UnsupportedTable(
                 f"table {name!r} declares {match.group(0)}, which keeps part of a failed statement. "
                 "Declare ON CONFLICT ABORT, IGNORE or REPLACE."
@@ -369,40 +384,41 @@ class Schema:
         """Return a table's declared name and its CREATE statement. Like SQLite, this ignores the case of ASCII."""
         sql = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table'"
         if self._is_fixed:  # sqlite_master has no index, so a search for each table would take quadratic time
-            self._stored = self._stored or {row[0]: row for row in self._rows(sql)}
-            if name in self._stored:
-                return self._stored[name]
-        return next(iter(self._rows(f"{sql} AND name = ? COLLATE NOCASE", name)), (name, ""))
+            self._declarations = self._declarations or {row[0]: row for row in self._rows(sql)}
+            if name in self._declarations:
+                return self._declarations[name]
+        found = self._rows(f"{sql} AND name = ? COLLATE NOCASE", name)
+        return found[0] if found else (name, "")
 
     def declared_types(self, name: str) -> dict[str, str]:
         """Map each column to its declared type. The result is empty if the table does not exist."""
-        return {row[1]: row[2] for row in self._rows(f"PRAGMA main.table_xinfo({quoted(name)})")}
+        return {column.name: column.declared_type for column in read_columns(self._cursor, name)}
 
-    def required(self, name: str) -> set[str]:
-        """The columns that are declared NOT NULL."""
-        return {row[1] for row in self._rows(f"PRAGMA main.table_xinfo({quoted(name)})") if row[3]}
+    def not_null_columns(self, name: str) -> set[str]:
+        return {column.name for column in read_columns(self._cursor, name) if column.not_null}
 
     def foreign_keys(self, name: str) -> list[ForeignKey]:
         """Return the table's foreign keys, including invalid ones."""
         sql = self.definition(name)
         all_deferred = len(_REFERENCES.findall(sql)) <= len(_DEFERRED.findall(sql))
-        parts: dict[int, list[tuple[Any, ...]]] = {}
-        for row in self._rows(f"PRAGMA main.foreign_key_list({quoted(name)})"):
-            parts.setdefault(row[0], []).append(row)
+        parts_by_key: dict[int, list[_KeyPart]] = {}
+        for part in map(_KeyPart._make, self._rows(f"PRAGMA main.foreign_key_list({quoted(name)})")):
+            parts_by_key.setdefault(part.key_id, []).append(part)
         found = []
-        for rows in parts.values():
-            rows.sort(key=lambda row: row[1])
-            parent, to = self._referred_to(rows[0][2], [row[4] for row in rows])
-            plain = all_deferred and rows[0][5:7] == ("NO ACTION", "NO ACTION")
-            found.append(ForeignKey(name, tuple(row[3] for row in rows), parent, to, plain))
+        for parts in parts_by_key.values():
+            parts.sort(key=lambda part: part.position)
+            first = parts[0]
+            parent, parent_columns = self._referred_to(first.parent, [part.parent_column for part in parts])
+            is_plain = all_deferred and first.on_update == first.on_delete == "NO ACTION"
+            found.append(ForeignKey(name, tuple(part.column for part in parts), parent, parent_columns, is_plain))
         return found
 
-    def _referred_to(self, parent: str, columns: list[str | None]) -> tuple[str, tuple[str, ...]]:
+    def _referred_to(self, parent: str, named: list[str | None]) -> tuple[str, tuple[str, ...]]:
         """Return the parent table and columns as declared, because REFERENCES may use different letter case."""
-        info = self._rows(f"PRAGMA main.table_xinfo({quoted(parent)})")
-        spelled: dict[str, str] = {row[1].lower(): row[1] for row in info}
-        if None in columns:  # REFERENCES without columns means the primary key
-            to = [row[1] for row in sorted((row for row in info if row[5]), key=lambda row: row[5])]
+        columns = read_columns(self._cursor, parent)
+        if None in named:  # REFERENCES without columns means the primary key
+            declared = [column.name for column in key_columns(columns)]
         else:
-            to = [spelled.get(column.lower(), column) for column in columns if column is not None]
-        return self._declaration(parent)[0], tuple(to)
+            spelled = {column.name.lower(): column.name for column in columns}
+            declared = [spelled.get(name.lower(), name) for name in named if name is not None]
+        return self._declaration(parent)[0], tuple(declared)

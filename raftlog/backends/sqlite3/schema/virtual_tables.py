@@ -8,7 +8,7 @@ They are filled in two ways (rule: virtual tables):
   both is replaced by a TEMP copy that has only its statements for virtual tables.
 - By the application's statements, which are replicated in order with the rows (write_set.VirtualWrite).
 
-VirtualTables and Trigger are immutable. Copies belongs to the thread of its connection.
+VirtualTables and Trigger are immutable. TriggerCopies belongs to the thread of its connection.
 """
 
 from __future__ import annotations
@@ -18,27 +18,23 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Token, TokenKind, Words, sqlite_tokens
 
 COPY_PREFIX: Final = "raftlog_f_"  # for the names of trigger copies
-# The name, table and SQL of each trigger, in the order in which SQLite fires them. A trigger's own `tbl_name` is
-# spelled as its author typed it, so the name is taken from the table.
-TRIGGERS: Final = (
-    "SELECT own.name, its.name, own.sql FROM main.sqlite_master own JOIN main.sqlite_master its "
-    "ON its.name = own.tbl_name COLLATE NOCASE AND its.type <> 'trigger' WHERE own.type = 'trigger' "
-    "ORDER BY own.rowid DESC"
-)
+TRIGGERS: Final = load_sql(__name__)["triggers"]
 
 # Keywords and functions whose value depends on the host or the connection.
 _CLOCK: Final = frozenset({"CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"})
-_VARYING: Final = frozenset({"CHANGES", "LAST_INSERT_ROWID", "TOTAL_CHANGES", "RANDOM", "RANDOMBLOB", "RAND"})
+_NONDETERMINISTIC: Final = frozenset({"CHANGES", "LAST_INSERT_ROWID", "TOTAL_CHANGES", "RANDOM", "RANDOMBLOB", "RAND"})
 # The date functions read the host's clock or time zone when they get one of these strings, or no argument.
 _HOST_DEPENDENT: Final = frozenset({"now", "localtime", "utc"})
 _DATES: Final = frozenset({"DATE", "TIME", "DATETIME", "JULIANDAY", "STRFTIME", "UNIXEPOCH"})
 _EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 
 
-class Copy(NamedTuple):
+class TriggerCopy(NamedTuple):
     """The part of a trigger that writes to virtual tables, as the SQL for a TEMP trigger."""
 
     table: str
@@ -56,13 +52,13 @@ class VirtualTables:
     modules: dict[str, str] = field(default_factory=dict)
     # The ordinary tables in which the modules store their content.
     shadows: frozenset[str] = frozenset()
-    copies: Sequence[Copy] = ()
+    copies: Sequence[TriggerCopy] = ()
     # Virtual table -> the tables that its content comes from.
     sources: dict[str, set[str]] = field(default_factory=dict)
     # (trigger, its table), for triggers that read no row of that table other than OLD and NEW.
-    own_rows: frozenset[tuple[str, str]] = frozenset()
+    reads_only_its_row: frozenset[tuple[str, str]] = frozenset()
     # Triggers that write only to virtual tables.
-    pure: frozenset[str] = frozenset()
+    virtual_only_triggers: frozenset[str] = frozenset()
     # Table -> why its triggers cannot be copied.
     refused: dict[str, str] = field(default_factory=dict)
     # View in lower case -> its tokens.
@@ -77,11 +73,11 @@ class VirtualTables:
 
     def watched(self, table: str, columns: Sequence[str]) -> frozenset[int] | None:
         """See TableSchema.watched."""
-        named = [copy.columns for copy in self.copies if copy.table == table]
-        positions = (
-            position for position, column in enumerate(columns) if any(column.lower() in each for each in named)
-        )
-        return frozenset(positions) if named else None
+        copies = [copy for copy in self.copies if copy.table == table]
+        if not copies:
+            return None
+        named = {column for copy in copies for column in copy.columns}
+        return frozenset(position for position, column in enumerate(columns) if column.lower() in named)
 
     def read_with(self, tables: Iterable[str]) -> set[str]:
         """Return these tables together with the sources of any virtual tables among them."""
@@ -94,7 +90,7 @@ class VirtualTables:
         return found
 
 
-NONE: Final = VirtualTables()
+NO_VIRTUAL_TABLES: Final = VirtualTables()
 
 
 def read_virtual_tables(rows: Callable[[str], list[tuple[Any, ...]]]) -> VirtualTables:
@@ -102,7 +98,7 @@ def read_virtual_tables(rows: Callable[[str], list[tuple[Any, ...]]]) -> Virtual
     tables = dict(rows("SELECT name, sql FROM main.sqlite_master WHERE type = 'table'"))
     virtual = {name: sql for name, sql in tables.items() if (sql or "").startswith("CREATE VIRTUAL TABLE")}
     if not virtual:
-        return NONE
+        return NO_VIRTUAL_TABLES
     texts = rows("SELECT name, sql FROM main.sqlite_master WHERE type = 'view'")
     views = {name.lower(): sqlite_tokens(sql) for name, sql in texts}
     # A module's arguments may name other tables: FTS has content=…
@@ -111,31 +107,33 @@ def read_virtual_tables(rows: Callable[[str], list[tuple[Any, ...]]]) -> Virtual
         name: {spelled[text] for text in _texts(_with_views(sqlite_tokens(sql), views)) if text in spelled}
         for name, sql in virtual.items()
     }
-    shadows = frozenset(row[1] for row in rows("PRAGMA main.table_list") if row[0] == "main" and row[2] == "shadow")
-    copies: list[Copy] = []
+    shadows = frozenset(
+        name for database, name, kind, *_ in rows("PRAGMA main.table_list") if (database, kind) == ("main", "shadow")
+    )
+    copies: list[TriggerCopy] = []
     refused: dict[str, str] = {}
-    own_rows, pure = set(), set()
+    reads_only_its_row, virtual_only_triggers = set(), set()
     for name, table, sql in rows(TRIGGERS):
         trigger = Trigger(sql, virtual, views)
-        if not trigger.names(table):
-            own_rows.add((name, table))
+        if not trigger.mentions(table):
+            reads_only_its_row.add((name, table))
         if reason := trigger.refusal():
             refused[table] = f"trigger {name!r} of {table} {reason}"
-        elif trigger.targets:
+        elif trigger.filled_tables:
             copies.append(trigger.copy(table))
-            if trigger.is_pure:
-                pure.add(name)
-        for target in trigger.targets:
+            if trigger.is_virtual_only:
+                virtual_only_triggers.add(name)
+        for target in trigger.filled_tables:
             sources[target].add(table)
     return VirtualTables(
-        {name: _module_of(sql) for name, sql in virtual.items()},
-        shadows,
-        copies,
-        sources,
-        frozenset(own_rows),
-        frozenset(pure),
-        refused,
-        views,
+        modules={name: _module_of(sql) for name, sql in virtual.items()},
+        shadows=shadows,
+        copies=copies,
+        sources=sources,
+        reads_only_its_row=frozenset(reads_only_its_row),
+        virtual_only_triggers=frozenset(virtual_only_triggers),
+        refused=refused,
+        views=views,
     )
 
 
@@ -156,7 +154,9 @@ def _with_views(tokens: Sequence[Token], views: Mapping[str, list[Token]]) -> li
     return found
 
 
-def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameters: Iterable[Any] = ()) -> str:
+def find_nondeterministic(
+    tokens: Sequence[Token], views: Mapping[str, list[Token]], parameters: Iterable[Any] = ()
+) -> str:
     """Return the keyword or function that would give a statement a different value on each host, or ""."""
     tokens = _with_views(tokens, views)
     values = [*parameters, *(token.text for token in tokens if token.kind in (TokenKind.STRING, TokenKind.NAME))]
@@ -167,7 +167,7 @@ def varying(tokens: Sequence[Token], views: Mapping[str, list[Token]], parameter
         called = token.text.upper() if words[position + 1] == "(" else ""
         arguments = position + (3 if called == "STRFTIME" else 2)  # skip the format
         reads_clock = called in _DATES and (says_now or words[arguments] == ")")
-        if words[position] in _CLOCK or called in _VARYING or reads_clock:
+        if words[position] in _CLOCK or called in _NONDETERMINISTIC or reads_clock:
             return token.text.lower()
     return ""
 
@@ -178,7 +178,9 @@ class Trigger:
     def __init__(self, sql: str, virtual_tables: Iterable[str], views: Mapping[str, list[Token]]) -> None:
         self._sql = sql
         self._views = views
-        self._words = words = Words(sqlite_tokens(sql))
+        words = Words(sqlite_tokens(sql))
+        self._words = words
+        # The positions of ON, and of the BEGIN before the statements. `NEW.begin` would be a column.
         self._on = words.find(("ON",))
         self._begin = next(
             position
@@ -191,10 +193,10 @@ class Trigger:
         self._is_instead = words[3] == "INSTEAD"
         self._is_after = words[3] == "AFTER"
         self._event = next(position for position in range(3, self._on) if words[position] in _EVENTS)
-        self._names = {name.lower(): name for name in virtual_tables}
-        # The virtual tables that it writes to, and the statements that do so.
-        self.targets: set[str] = set()
-        self._kept: list[Sequence[Token]] = []
+        self._virtual_tables = {name.lower(): name for name in virtual_tables}
+        # The virtual tables that it writes to, and the statements that a copy needs for that.
+        self.filled_tables: set[str] = set()
+        self._copied_statements: list[Sequence[Token]] = []
         # The ordinary tables that it writes to before the statement being analysed.
         self._written: set[str] = set()
         self._reason = ""  # the first reason that _analyse() finds why it cannot be copied
@@ -202,7 +204,7 @@ class Trigger:
         for statement in statements:
             self._analyse(statement)
         # Whether every statement writes to a virtual table.
-        self.is_pure = len(self._kept) == len(statements)
+        self.is_virtual_only = len(self._copied_statements) == len(statements)
 
     def _statements(self) -> Iterator[Sequence[Token]]:
         start = self._begin + 1
@@ -214,68 +216,76 @@ class Trigger:
     def _analyse(self, statement: Sequence[Token]) -> None:
         words = Words(statement)
         target = words.write_target()
-        if words.has(("RAISE",)):  # the rows have already passed this, but IGNORE ends the trigger and keeps its row
+        if words.has(("RAISE",)):
+            # A row that RAISE rejected is not in an entry. In an AFTER trigger, though, RAISE(IGNORE) leaves the row
+            # written and only skips the remaining statements, which the copy must do too.
             if self._is_after and words.has(("IGNORE",)):
-                self._kept.append(statement)
+                self._copied_statements.append(statement)
             return
-        if target and target not in self._names:
+        if target and target not in self._virtual_tables:
             self._written.add(target)
             return
         # A SELECT may call a function that writes to a table whose name is passed to it.
-        names = {target} if target else _texts(statement) & self._names.keys()
+        names = {target} if target else _texts(statement) & self._virtual_tables.keys()
         if not names:
             return
-        self.targets |= {self._names[name] for name in names}
-        self._kept.append(statement)
+        self.filled_tables |= {self._virtual_tables[name] for name in names}
+        self._copied_statements.append(statement)
         if read := self._written & _texts(_with_views(statement, self._views)):
             self._reason = self._reason or f"reads {min(read)} after writing to it"
 
-    def names(self, table: str) -> bool:
+    def mentions(self, table: str) -> bool:
         """Return whether the trigger mentions the table after its header."""
         return table.lower() in _texts(self._words.tokens[self._after_table :])
 
     def refusal(self) -> str:
         """Return the reason why other hosts could not reproduce the trigger's effect, or "" if they can."""
-        if not self.targets:
+        if not self.filled_tables:
             return ""
         if self._is_instead:
-            return f"writes to {min(self.targets)}, and belongs to a view"
-        for part in (self._words.tokens[self._after_table : self._begin], *self._kept):  # WHEN, and the statements
-            if function := varying(part, self._views):
-                return f"fills {min(self.targets)}, and uses {function}"
-        return f"fills {min(self.targets)}, and {self._reason}" if self._reason else ""
+            return f"writes to {min(self.filled_tables)}, and belongs to a view"
+        for part in (
+            self._words.tokens[self._after_table : self._begin],
+            *self._copied_statements,
+        ):  # WHEN, and the statements
+            if function := find_nondeterministic(part, self._views):
+                return f"fills {min(self.filled_tables)}, and uses {function}"
+        return f"fills {min(self.filled_tables)}, and {self._reason}" if self._reason else ""
 
-    def copy(self, table: str) -> Copy:
+    def copy(self, table: str) -> TriggerCopy:
         tokens = self._words.tokens
         event = self._words[self._event]
-        of = self._sql[tokens[self._event + 1].start : tokens[self._on].start]
-        first = self._after_table + (3 if self._words[self._after_table] == "FOR" else 0)  # FOR EACH ROW has no effect
-        when = self._sql[tokens[first].start : tokens[self._begin].start]
-        body = "".join(f" {self._sql[part[0].start : part[-1].stop]};" for part in self._kept)
-        quoted = table.replace('"', '""')
-        head = f'{"AFTER" if self._is_after else "BEFORE"} {event} {of}ON main."{quoted}" {when}'
-        return Copy(table, event, frozenset(_texts(tokens[self._event + 2 : self._on : 2])), head, body)
+        update_of = self._sql[tokens[self._event + 1].start : tokens[self._on].start]  # "OF a, b ", or ""
+        columns = frozenset(_texts(tokens[self._event + 2 : self._on : 2]))
+        start_of_when = self._after_table
+        if self._words[start_of_when] == "FOR":
+            start_of_when += 3  # skip FOR EACH ROW, which has no effect
+        when = self._sql[tokens[start_of_when].start : tokens[self._begin].start]
+        time = "AFTER" if self._is_after else "BEFORE"
+        head = f"{time} {event} {update_of}ON main.{quoted(table)} {when}"
+        body = "".join(f" {self._sql[part[0].start : part[-1].stop]};" for part in self._copied_statements)
+        return TriggerCopy(table, event, columns, head, body)
 
 
-class Copies:
-    """The trigger copies that a connection has between make() and drop(), inside a transaction."""
+class TriggerCopies:
+    """The trigger copies that a connection has between create() and drop(), inside a transaction."""
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
-        self._made = 0  # how many TEMP triggers make() has created since the last drop()
+        self._count = 0  # how many TEMP triggers create() has created since the last drop()
 
-    def make(self, virtual_tables: VirtualTables, needed: Callable[[Copy], bool] = lambda copy: True) -> None:
+    def create(self, virtual_tables: VirtualTables, needed: Callable[[TriggerCopy], bool] = lambda copy: True) -> None:
         """Merge copies with the same head, because the firing order of TEMP triggers depends on how many there are."""
         bodies: dict[str, str] = {}
         for copy in filter(needed, virtual_tables.copies):
             bodies[copy.head] = bodies.get(copy.head, "") + copy.body
         for head, body in bodies.items():
-            self._cursor.execute(f"CREATE TEMP TRIGGER {COPY_PREFIX}{self._made} {head}BEGIN{body} END")
-            self._made += 1
+            self._cursor.execute(f"CREATE TEMP TRIGGER {COPY_PREFIX}{self._count} {head}BEGIN{body} END")
+            self._count += 1
 
     def drop(self) -> None:
-        if self._made:
+        if self._count:
             names = f"SELECT name FROM sqlite_temp_master WHERE type = 'trigger' AND name GLOB '{COPY_PREFIX}*'"
             for (name,) in self._cursor.execute(names).fetchall():
                 self._cursor.execute(f'DROP TRIGGER temp."{name}"')
-            self._made = 0
+            self._count = 0

@@ -1,1 +1,1 @@
-"""Understands SQL: what a statement is, what it reads, and whether it is allowed. Start with statements.py."""
+"""Analyses SQL: what a statement is, which tables it reads, and whether it is allowed. Start with statements.py."""

@@ -8,13 +8,14 @@ first. Rule: host's write lock.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Container
 from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
-from raftlog.backends.sqlite3.callbacks import Callbacks
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, cannot_replay_virtual
+from raftlog.backends.sqlite3.connection.callbacks import Callbacks
+from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off, why_no_virtual_tables
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
-from raftlog.backends.sqlite3.schema.virtual_tables import NONE, VirtualTables
+from raftlog.backends.sqlite3.schema.virtual_tables import NO_VIRTUAL_TABLES, VirtualTables
 from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.sql.statements import StatementKind
@@ -53,27 +54,50 @@ class Authorizer:
     """
 
     def __init__(self, lock: ConnectionLock, callbacks: Callbacks) -> None:
-        # Keep only two methods, because the lock itself refers to the connection. RowSink explains why that matters.
-        self._acquire, self._release = lock.acquire, lock.release
+        # The lock refers to the connection, which this must not, for the same reason as RowSink (capture/sink.py).
+        self._acquire = lock.acquire
+        self._release = lock.release
         # Triggers are allowed only if the state machine can stop them from firing a second time.
         self.allows_triggers = can_switch_triggers_off()
         self._callbacks = callbacks
         # Whether the application's statement runs in a transaction that is ready to capture its rows.
-        self.may_write = False
+        self._may_write = False
         # Whether statements may write to raftlog's own tables. ApplyPort sets it.
         self.allows_own_tables = False
         # Whether the statement is replicated as SQL, in which case its rows need no capture triggers.
-        self.is_replayed = False
+        self._is_replayed = False
         self.preparing: StatementInfo | None = None  # the application's current or most recent statement
         # The modules of the virtual tables that this transaction created. Transaction._reset() clears it.
         self.modules: set[str] = set()
-        # The tables that have capture triggers. Any other table that the statement writes to is added to `missing`.
-        self.captured: dict[str, int] = {}
-        self.missing: set[str] = set()
+        # The tables that have capture triggers, and those that the statement writes to although they have none.
+        self._captured_tables: Container[str] = ()
+        self.missing_triggers: set[str] = set()
         # Tables whose rows are not captured. SQLite itself ensures that only their modules write to the `shadows`.
-        self.virtual_tables: VirtualTables = NONE
+        self.virtual_tables: VirtualTables = NO_VIRTUAL_TABLES
         # Why the last statement was refused, or "". The caller clears it before each statement.
         self.refusal = ""
+
+    def allow_captured_writes(
+        self, info: StatementInfo, captured_tables: Container[str], virtual_tables: VirtualTables
+    ) -> None:
+        """Let the next statement write to the tables that have capture triggers, and to virtual tables."""
+        self.preparing = info
+        self._may_write = True
+        self._captured_tables = captured_tables
+        self.virtual_tables = virtual_tables
+        self.missing_triggers = set()
+        self.refusal = ""
+
+    def allow_replayed_writes(self, info: StatementInfo) -> None:
+        """Let the next statement write to any table, because it is replicated as SQL."""
+        self.preparing = info
+        self._may_write = True
+        self._is_replayed = True
+        self.refusal = ""
+
+    def forbid_writes(self) -> None:
+        self._may_write = False
+        self._is_replayed = False
 
     def __enter__(self) -> None:
         self._acquire()
@@ -86,9 +110,10 @@ class Authorizer:
     def __call__(
         self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
     ) -> int:
+        """`first` and `second` depend on the action. `inner` names the trigger or view that causes it, if any."""
         if self._callbacks.authorizer is not None and not (inner or "").startswith(OWN_TRIGGER_PREFIX):
             answer: int = self._callbacks.on_action(action, first, second, database, inner)
-            if answer == sqlite3.SQLITE_IGNORE and self.may_write:
+            if answer == sqlite3.SQLITE_IGNORE and self._may_write:
                 self.refusal = _REFUSED_IGNORE
                 return sqlite3.SQLITE_DENY
             if answer != sqlite3.SQLITE_OK:
@@ -126,35 +151,38 @@ class Authorizer:
         return sqlite3.SQLITE_DENY
 
     def _note_read_by(self, inner: str, table: str, info: StatementInfo) -> None:
-        """`inner` is the name of one of the project's triggers or views."""
-        is_virtual = table in self.virtual_tables or (inner, table) in self.virtual_tables.own_rows
-        if self.allows_triggers and table not in OWN_TABLES and not is_virtual:
+        """Record that one of the project's triggers or views depends on a table."""
+        if table in self.virtual_tables or (inner, table) in self.virtual_tables.reads_only_its_row:
+            return
+        if self.allows_triggers and table not in OWN_TABLES:
             info.trigger_reads.add(table)
 
     def _refusal_of(self, action: int, first: str, second: str | None, info: StatementInfo | None) -> str:
         if action in _ROW_ACTIONS:
-            # Opening a virtual table reports this action. A statement cannot do it, because SQLite itself refuses.
-            is_description = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
-            return "" if is_description or first in self.virtual_tables.shadows else self._row_refusal(first, info)
+            # SQLite reports an update of sqlite_master when it opens a virtual table. It refuses a real one by itself.
+            opens_virtual_table = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
+            if opens_virtual_table or first in self.virtual_tables.shadows:
+                return ""
+            return self._row_refusal(first, info)
         if action in _REFUSED_ACTIONS:
             return _REFUSED_ACTIONS[action]
         if action == sqlite3.SQLITE_PRAGMA:
             return pragmas.refusal(first, second)
         if action == sqlite3.SQLITE_TRANSACTION and first != "ROLLBACK":
             return f"{first} must go through Django's connection; use atomic() or commit()"
-        if action == sqlite3.SQLITE_SAVEPOINT and not self.may_write:
+        if action == sqlite3.SQLITE_SAVEPOINT and not self._may_write:
             return "savepoints must go through Django's cursor, inside a transaction"
         if action in (sqlite3.SQLITE_ANALYZE, sqlite3.SQLITE_SAVEPOINT, sqlite3.SQLITE_TRANSACTION):
             return ""
-        if info is None or not self._is_schema(info) or not self.may_write:
+        if info is None or not self._is_schema(info) or not self._may_write:
             return "schema statements must go through Django's cursor"
         return self._schema_refusal(action, first, second, info)
 
     def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:
         if action == sqlite3.SQLITE_CREATE_VTABLE:
             self.modules.add(str(second))
-            lack = cannot_replay_virtual()
-            return f"virtual table {first} {lack}" if lack else ""
+            reason = why_no_virtual_tables()
+            return f"virtual table {first} {reason}" if reason else ""
         if action == sqlite3.SQLITE_CREATE_TRIGGER:
             info.makes_trigger = True
             return "" if self.allows_triggers else _REFUSED_TRIGGER
@@ -162,10 +190,10 @@ class Authorizer:
 
     def _is_schema(self, info: StatementInfo) -> bool:
         """Return whether this is a schema statement. That includes a SELECT whose functions write."""
-        return self.is_replayed and info.kind is not StatementKind.WRITE
+        return self._is_replayed and info.kind is not StatementKind.WRITE
 
     def _row_refusal(self, table: str, info: StatementInfo | None) -> str:
-        if info is None or not self.may_write:
+        if info is None or not self._may_write:
             return f"rows of {table} must be changed through Django's cursor, so that they are replicated"
         if self._is_schema(info):
             info.writes.add(table)
@@ -179,7 +207,7 @@ class Authorizer:
         if table in self.virtual_tables:
             return ""
         info.writes.add(table)
-        if self.is_replayed or table in self.captured:
+        if self._is_replayed or table in self._captured_tables:
             return ""
-        self.missing.add(table)
+        self.missing_triggers.add(table)
         return f"table {table} has no triggers yet"  # never shown: the Writer installs them and retries

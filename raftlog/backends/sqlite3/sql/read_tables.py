@@ -10,17 +10,9 @@ from typing import Final
 
 from raftlog.client.freshness import marks_of_names
 from raftlog.raft.server.table_marks import EVERYTHING, mark_of
+from raftlog.sql.files import load_sql
 
-# The name of each table and view, and whether only the entries that name it change its rows. That is not so for a view,
-# a virtual table, the shadow tables that are named after one, and SQLite's and raftlog's own tables.
-_TABLES: Final = r"""
-SELECT name, type = 'table' AND rootpage > 0
-    AND name NOT LIKE 'sqlite\_%' ESCAPE '\' AND name NOT LIKE 'raftlog\_%' ESCAPE '\'
-    AND NOT EXISTS (
-        SELECT 1 FROM main.sqlite_master AS virtual
-        WHERE virtual.type = 'table' AND virtual.rootpage = 0
-            AND substr(found.name, 1, length(virtual.name) + 1) = virtual.name || '_')
-FROM main.sqlite_master AS found WHERE type IN ('table', 'view')"""
+_TABLES: Final = load_sql(__name__)["tables"]
 
 
 class ReadTables:
@@ -37,7 +29,8 @@ class ReadTables:
         if version != self._schema_version:
             self._marks_by_name = {}
             for name, is_plain in self._cursor.execute(_TABLES).fetchall():
-                known = self._marks_by_name.get(name.lower(), 0)  # SQLite ignores the case of ASCII letters only
+                # SQLite ignores the case of ASCII letters only, so two tables can have the same lowercase name.
+                known = self._marks_by_name.get(name.lower(), 0)
                 self._marks_by_name[name.lower()] = known | (mark_of(name) if is_plain else EVERYTHING)
             self._schema_version = version
         return marks_of_names(names, self._marks_by_name)

@@ -26,6 +26,7 @@ from raftlog.sql.tokens import TokenKind, Words, sqlite_tokens
 _DETERMINISTIC: Final = 0x800  # SQLITE_DETERMINISTIC
 # SQLite calls these deterministic, although they can read the clock or the host's time zone.
 _DATES: Final = frozenset({"date", "time", "datetime", "julianday", "strftime", "unixepoch", "timediff"})
+_MAIN_DATABASE: Final = 0  # its number in EXPLAIN
 _ROWID_NAMES: Final = frozenset({"rowid", "_rowid_", "oid"})
 
 
@@ -37,12 +38,25 @@ class Program(NamedTuple):
     python_functions: set[str]  # the functions that it calls and that are not built into SQLite
 
 
+class _Function(NamedTuple):
+    """One row of PRAGMA function_list."""
+
+    name: str
+    is_builtin: int
+    kind: str  # "s" for a scalar function
+    encoding: str
+    argument_count: int
+    flags: int
+
+
 def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> Replay | None:
     """Return the statement as a step without its proof, or None if its rows must be replicated instead."""
     words = Words(sqlite_tokens(sql))
-    target, find = schema.find(table), schema.find
-    columns = proved_columns(words, target, find) if target is not None and not target.resolves else None
-    if target is None or columns is None:
+    target = schema.find(table)
+    if target is None or target.resolves:
+        return None
+    columns = proved_columns(words, target, schema.find)
+    if columns is None:
         return None
     names = {words.text(position) for position in range(len(words))}
     if names & _ROWID_NAMES or names & {view.lower() for view in schema.virtual_tables.views}:
@@ -55,19 +69,27 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
     if program is None:
         return None
     if words[0] == "INSERT" and _may_generate_keys(words, target, schema):
-        source = _source_of(words, schema)
-        if source is None or not _is_rowid(source):
+        if (order := _order_by_key(words, schema, program)) is None:
             return None
-        # Rows that tie come in the order of the origin's plan, which is that of the key unless it uses an index.
-        if source.name in program.indexed:
-            return None
-        is_ordered = any(words[at] == "ORDER" for at in words.at_top())
-        sql += f"{',' if is_ordered else ' ORDER BY'} {quoted(source.name)}.{quoted(source.columns[source.key[0]])}"
+        sql += order
     # The proof by keys evaluates the condition a second time, which is only cheap if it stays in SQLite.
     is_cheap = _is_rowid(target) and not program.python_functions
     selection = _selection_of(sql) if is_cheap and isinstance(parameters, (list, tuple)) else None
     operation, reads = OPERATIONS[words[0]], sorted(program.reads)
     return Replay(table, operation, sql, parameters, read_pragmas(cursor), reads, columns, selection=selection)
+
+
+def _order_by_key(words: Words, schema: Schema, program: Program) -> str | None:
+    """Return the SQL that makes an INSERT … SELECT number its rows on every host as it would on the origin, or None."""
+    source = _source_of(words, schema)
+    if source is None or not _is_rowid(source):
+        return None
+    # Rows that tie come in the order of the origin's plan, which is that of the key unless it uses an index.
+    if source.name in program.indexed:
+        return None
+    key = f"{quoted(source.name)}.{quoted(source.first_key_column)}"
+    is_ordered = any(words[at] == "ORDER" for at in words.at_top())
+    return f", {key}" if is_ordered else f" ORDER BY {key}"
 
 
 def _selection_of(sql: str) -> Selection | None:
@@ -82,7 +104,7 @@ def _selection_of(sql: str) -> Selection | None:
     if words[0] == "DELETE":
         at = 3  # after DELETE FROM table
     elif words[0] == "UPDATE" and words[2] == "SET":
-        at = 2
+        at = 2  # move past each `SET column = constant` or `, column = constant`
         while words[at] in ("SET", ",") and words[at + 2] == "=" and _is_constant(words, at + 3):
             at += 4
     else:
@@ -90,7 +112,8 @@ def _selection_of(sql: str) -> Selection | None:
     if at < len(words) and words[at] != "WHERE":
         return None
     where = sql[words.tokens[at].start :] if at < len(words) else ""
-    return Selection(where, sum(words[position] == "?" for position in range(at)))
+    parameters_before = [position for position in range(at) if words[position] == "?"]
+    return Selection(where, len(parameters_before))
 
 
 def _is_constant(words: Words, at: int) -> bool:
@@ -109,6 +132,7 @@ def copies_only(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: An
 
 
 def _clock_calls(words: Words) -> Iterator[range]:
+    """Yield the positions of each CURRENT_TIMESTAMP, and of each STRFTIME('…', 'now') as Django's Now() gives it."""
     for at in range(len(words)):
         if words[at] == "CURRENT_TIMESTAMP":
             yield range(at, at + 1)
@@ -129,39 +153,44 @@ def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | 
         for page, kind, table in cursor.execute("SELECT rootpage, type, tbl_name FROM main.sqlite_master")
     }
     portable = _portable_functions()
-    others = {row[0] for row in _functions(cursor) - portable}  # an application may redefine any function
+    portable_names = {function.name for function in portable}
+    portable_names -= {function.name for function in _functions(cursor) - portable}  # the application may redefine any
+    python_names = {function.name for function in portable if not function.is_builtin}
     program = Program(set(), set(), set())
     for _, opcode, _, page, database, described, *_ in opcodes:
         if opcode in ("Program", "VOpen", "VUpdate"):
             return None
         if opcode.startswith(("Function", "PureFunc", "AggStep")):
             name = str(described).partition("(")[0].lower()
-            is_known = name not in others and any(row[0] == name for row in portable)
-            if not (name.upper() in AGGREGATES if opcode.startswith("AggStep") else is_known):
+            is_portable = name.upper() in AGGREGATES if opcode.startswith("AggStep") else name in portable_names
+            if not is_portable:
                 return None
-            program.python_functions.update(row[0] for row in portable if row[0] == name and not row[1])
+            if name in python_names:
+                program.python_functions.add(name)
         elif opcode in ("OpenRead", "ReopenIdx"):
-            kind, table = trees.get(page, ("", "")) if database == 0 else ("", "")
+            kind, table = trees.get(page, ("", "")) if database == _MAIN_DATABASE else ("", "")
             if is_replicated(table) and table:
                 program.reads.add(table)
-                program.indexed.update([table] if kind == "index" else [])
+                if kind == "index":
+                    program.indexed.add(table)
             elif table != "sqlite_sequence":  # which AUTOINCREMENT reads
                 return None
     return program
 
 
-def _functions(cursor: sqlite3.Cursor) -> frozenset[tuple[Any, ...]]:
-    """Return (name, builtin, type, encoding, arguments, flags) of the connection's scalar functions."""
-    return frozenset(row for row in cursor.execute("PRAGMA function_list").fetchall() if row[2] == "s")
+def _functions(cursor: sqlite3.Cursor) -> frozenset[_Function]:
+    """Return the connection's scalar functions."""
+    functions = map(_Function._make, cursor.execute("PRAGMA function_list").fetchall())
+    return frozenset(function for function in functions if function.kind == "s")
 
 
 @cache
-def _portable_functions() -> frozenset[tuple[Any, ...]]:
+def _portable_functions() -> frozenset[_Function]:
     """Return the deterministic functions that every connection of Django has."""
     with closing(sqlite3.connect(":memory:")) as connection:
         register(connection)
         found = _functions(connection.cursor())
-    return frozenset(row for row in found if row[5] & _DETERMINISTIC and row[0] not in _DATES)
+    return frozenset(each for each in found if each.flags & _DETERMINISTIC and each.name not in _DATES)
 
 
 def _is_rowid(table_schema: SQLiteTable) -> bool:
@@ -183,10 +212,12 @@ def _may_generate_keys(words: Words, target: SQLiteTable, schema: Schema) -> boo
     source, top = _source_of(words, schema), list(words.at_top())
     start = words.find(("(",))
     select = next(position for position in top if words[position] == "SELECT")
+    # The columns that the INSERT lists, in which every other token is a comma.
     listed = [words.text(at) for at in range(start + 1, select - 1, 2)] if 0 <= start < select else []
-    key = target.columns[target.key[0]].lower()
+    key = target.first_key_column.lower()
     if source is None or source.hidden_key or key not in listed:
         return True
+    # The key is given if the matching item of the SELECT is exactly the source's key, which is never NULL.
     items = [at + 1 for at in top if at == select or (at > select and words[at] == ",")]
     item = items[listed.index(key)] if len(items) == len(listed) else len(words)
     is_source_key = words.text(item) in [source.columns[position].lower() for position in source.key]

@@ -28,9 +28,10 @@ _KINDS: Final = KINDS | {
 }
 _OPTIMIZE: Final = r"(?i)\s*PRAGMA\W+(?:main\W+)?optimize\b"
 _OPTIMIZE_MASK: Final = r"(?i)optimize\W*?[=(]\W*?(-?(?:0x[0-9a-f]+|\d+))"
+_SETS_TEMP_STORE: Final = r"(?is)temp_store.*[=(]"
 _ABOUT_LAST_STATEMENT: Final = re.compile(r"\b(?:last_insert_rowid|changes)\s*\(", re.IGNORECASE)
 DEFAULT_MASK: Final = 0xFFFE  # of PRAGMA optimize
-EVERYTHING: Final = "*"
+EVERYTHING: Final = "*"  # in place of a table's name, for all tables
 
 
 @dataclass(slots=True)
@@ -40,7 +41,7 @@ class StatementInfo:
     sql: str
     kind: StatementKind
     word: str  # the main keyword in upper case. For WITH … INSERT it is INSERT
-    has_select: bool  # it names a second table: see _has_second_table()
+    has_second_table: bool  # through SELECT, WITH, UPDATE … FROM or `x IN table`
     adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
     names: frozenset[str] = frozenset()  # all words of a query in lower case. A string can name a table too
     reads: set[str] = field(default_factory=set)
@@ -53,7 +54,7 @@ class StatementInfo:
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
     makes_trigger: bool = False  # set by the authorizer
-    locks_at_once: bool = False  # BEGIN IMMEDIATE or EXCLUSIVE
+    is_immediate: bool = False  # BEGIN IMMEDIATE or EXCLUSIVE
     columns: frozenset[str] = frozenset()  # those that an INSERT lists, in lower case
     may_be_large: bool = False  # see large_statements.may_be_large()
     has_null: bool = False  # it contains NULL or DEFAULT
@@ -61,8 +62,12 @@ class StatementInfo:
     savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO
     has_references: bool = False  # it defines a foreign key
     asks_about_last_statement: bool = False  # it calls changes() or last_insert_rowid()
-    vacuums: str = ""  # "INTO" for a VACUUM that makes a copy, and otherwise the word after VACUUM, such as "TEMP"
+    vacuum_target: str = ""  # "INTO" for a VACUUM that makes a copy, or the word after VACUUM, such as "TEMP"
     optimize_mask: int = DEFAULT_MASK  # the argument of PRAGMA optimize
+
+    def declared_target(self) -> str:
+        """Return `target` as the schema spells it, or "" if the authorizer has not reported a write to it."""
+        return next((name for name in self.writes if name.lower() == self.target), "")
 
     def may_omit(self, column: str, parameters: Any) -> bool:
         """Return whether an INSERT may leave the value of this column to SQLite."""
@@ -76,7 +81,7 @@ class StatementInfo:
             return {EVERYTHING}
         if self.kind is not StatementKind.WRITE:
             return self.reads | self.trigger_reads
-        if self.has_select:  # an INSERT … SELECT that inserts nothing has still seen that its table exists
+        if self.has_second_table:  # an INSERT … SELECT that inserts nothing has still seen that its table exists
             return self.reads | self.writes | self.trigger_reads
         if self.adds_rows_only:  # it reads only for its foreign keys, which are certified by key
             return set(self.trigger_reads)
@@ -90,11 +95,7 @@ def describe(sql: str) -> StatementInfo:
     words = Words(tokens)
     verb = words.main_keyword()
     word = words[verb]
-    kind = _KINDS.get(word, StatementKind.OTHER)
-    if word == "PRAGMA" and re.match(_OPTIMIZE, without_comments(sql, tokens)):
-        kind = StatementKind.MAINTENANCE
-    if kind is StatementKind.ROLLBACK and words.has(("TO",)):
-        kind = StatementKind.ROLLBACK_TO
+    kind = _kind_of(sql, words, word)
     clause = words[verb + 2] if words[verb + 1] == "OR" else ""
     if kind is StatementKind.WRITE and clause in ("FAIL", "ROLLBACK"):
         raise ValueError(
@@ -104,29 +105,47 @@ def describe(sql: str) -> StatementInfo:
     has_second_table = _has_second_table(words, verb)
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     names_savepoint = kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
-    mask = re.search(_OPTIMIZE_MASK, sql) if kind is StatementKind.MAINTENANCE else None
     return StatementInfo(
         sql,
         kind,
         word,
-        has_select=has_second_table,
+        has_second_table=has_second_table,
         names=frozenset(token.text.lower() for token in tokens) if kind is StatementKind.READ else frozenset(),
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is StatementKind.WRITE else "",
-        locks_at_once=kind is StatementKind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
+        is_immediate=kind is StatementKind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
         columns=words.insert_target()[1] if word == "INSERT" else frozenset(),
         has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
         may_be_large=may_be_large(words),
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         joins=kind is StatementKind.READ and (has_second_table or words.has(("JOIN",))),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
-        sets_temp_store=word == "PRAGMA" and bool(re.search(r"(?is)temp_store.*[=(]", without_comments(sql, tokens))),
+        sets_temp_store=word == "PRAGMA" and bool(re.search(_SETS_TEMP_STORE, without_comments(sql, tokens))),
         savepoint=_last_name(sql, tokens) if names_savepoint else "",
         has_references=kind is not StatementKind.WRITE and words.has(("REFERENCES",)),
         asks_about_last_statement=bool(_ABOUT_LAST_STATEMENT.search(sql)),
-        vacuums=("INTO" if words.has(("INTO",)) else words[1]) if word == "VACUUM" else "",
-        optimize_mask=int(mask[1], 16 if "x" in mask[1].lower() else 10) if mask else DEFAULT_MASK,
+        vacuum_target=_vacuum_target(words) if word == "VACUUM" else "",
+        optimize_mask=_optimize_mask(sql) if kind is StatementKind.MAINTENANCE else DEFAULT_MASK,
     )
+
+
+def _kind_of(sql: str, words: Words, word: str) -> StatementKind:
+    if word == "PRAGMA" and re.match(_OPTIMIZE, without_comments(sql, words.tokens)):
+        return StatementKind.MAINTENANCE
+    if word == "ROLLBACK" and words.has(("TO",)):
+        return StatementKind.ROLLBACK_TO
+    return _KINDS.get(word, StatementKind.OTHER)
+
+
+def _vacuum_target(words: Words) -> str:
+    return "INTO" if words.has(("INTO",)) else words[1]
+
+
+def _optimize_mask(sql: str) -> int:
+    if (match := re.search(_OPTIMIZE_MASK, sql)) is None:
+        return DEFAULT_MASK
+    number = match[1].lower()
+    return int(number, 16 if "x" in number else 10)
 
 
 def _last_name(sql: str, tokens: Sequence[Token]) -> str:
@@ -137,7 +156,6 @@ def _last_name(sql: str, tokens: Sequence[Token]) -> str:
 
 
 def _has_second_table(words: Words, verb: int) -> bool:
-    """Return whether a statement names a second table, through SELECT, WITH, UPDATE … FROM or `x IN table`."""
     if verb and words[0] == "WITH":
         return True
     if any(words[position] == "SELECT" for position in range(verb + 1, len(words))):

@@ -104,4 +104,4 @@ class Hosts(Side):
 
 def _has_lock(client: Client) -> bool:
     raw = client.connection.connection
-    return raw is not None and raw.transaction.cluster.held is not None
+    return raw is not None and raw.transaction.cluster_lock.held is not None

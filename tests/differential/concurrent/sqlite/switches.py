@@ -6,7 +6,9 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
+from raftlog.backends.sqlite3 import base
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
+from raftlog.backends.sqlite3.optimistic.dependencies import Dependencies
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.client import freshness
 from tests.simulation.mutation import patched
@@ -23,14 +25,14 @@ def _keys_in_order() -> AbstractContextManager[None]:
     """The ORM takes its keys from a separate block for each host."""
     hosts: dict[object, int] = {}
 
-    def automatic_keys(self: Transaction, table: str, count: int) -> list[int]:
-        start = BLOCK * hosts.setdefault(self.log.of_this_thread, len(hosts))
-        with self.lock, self.internal():
+    def automatic_keys(transaction: Transaction, table: str, count: int) -> list[int]:
+        start = BLOCK * hosts.setdefault(transaction.log.of_this_thread, len(hosts))
+        with transaction.lock, transaction.internal():
             query = f"SELECT coalesce(max(id), ?1) FROM {table} WHERE id > ?1 AND id <= ?1 + {BLOCK}"
-            ((last,),) = self.cursor.execute(query, [start]).fetchall()
+            ((last,),) = transaction.cursor.execute(query, [start]).fetchall()
         return list(range(last + 1, last + 1 + count))
 
-    return patched(Transaction, "automatic_keys", automatic_keys)
+    return patched(base, "automatic_keys", automatic_keys)
 
 
 def _locks() -> AbstractContextManager[None]:
@@ -40,7 +42,7 @@ def _locks() -> AbstractContextManager[None]:
 
 def _first_write_check() -> AbstractContextManager[None]:
     """A deferred transaction continues at its first write, even if what it has read has changed."""
-    return patched(Transaction, "check_since", lambda self, base, changed: None)
+    return patched(Dependencies, "check_since", lambda self, base, changed: None)
 
 
 SWITCHES: Final[dict[str, Callable[[], AbstractContextManager[None]]]] = {

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftlog.backends.sqlite3 import base
-from raftlog.backends.sqlite3.connection import Connection
+from raftlog.backends.sqlite3.connection.raw import Connection
 from tests.simulation.sql.write_lock import HostWriteLock
 
 # alias -> the write lock of its host

@@ -1,8 +1,8 @@
 """Recognizes an UPDATE that adds to integer columns, as `update(n=F("n") + 1)` generates it (rule: additions).
 
 The statement runs locally like any other. Its captured rows are then replaced with an Addition step, which each host
-evaluates at the entry's position (entry.py), and the statement is left out of the read set. Any statement that is not
-recognized here keeps its captured rows.
+evaluates at the entry's position (apply/additions.py), and the statement is left out of the read set. Any
+statement that is not recognized here keeps its captured rows.
 """
 
 from __future__ import annotations
@@ -10,32 +10,41 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.write_set import Addition
-from raftlog.backends.sqlite3.capture.triggers import Capture, changed_rows
+from raftlog.backends.sqlite3.capture.sink import changed_rows
+from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.sql.tokens import TokenKind, sqlite_tokens
+from raftlog.sql.tokens import Token, TokenKind, nesting, sqlite_tokens
 
 MAX_ROWS: Final = 100  # of one statement. Every host searches for them again
 MAX_LENGTH: Final = 4_000  # of a statement's text, which is cached
 
-_STATEMENT: Final = r'UPDATE "(\w+)" SET (.+?)(?: WHERE (.+))?'
+_STATEMENT: Final = r'UPDATE "(?P<table>\w+)" SET (?P<assignments>.+?)(?: WHERE (?P<where>.+))?'
 # These two apply to text in which the table's name has been removed from each column.
 _ASSIGNMENT: Final = (
-    r'"(\w+)" = (?:\("\1" ([-+]) \?\)|\(\? (\+) "\1"\)|\?|NULL|' r"STRFTIME\('[^'?]*', 'NOW'\))(?:, (?=.)|\Z)"
+    r'"(?P<column>\w+)" = (?:'
+    r'\("(?P=column)" (?P<sign>[-+]) \?\)'  # F("n") + 1
+    r'|\(\? (?P<reversed>\+) "(?P=column)"\)'  # 1 + F("n")
+    r"|\?|NULL|STRFTIME\('[^'?]*', 'NOW'\)"  # a constant, or Now()
+    r")(?:, (?=.)|\Z)"
 )
-_TEST: Final = r'(?:NOT )?"(\w+)"(?: IS (?:NOT )?NULL| [<>]=? \?|( = \?| IN \((?:\?, )*\?\)))?'
+_TEST: Final = (
+    r'(?P<negated>NOT )?"(?P<column>\w+)"'
+    r"(?: IS (?:NOT )?NULL| [<>]=? \?|(?P<equality> = \?| IN \((?:\?, )*\?\)))?"
+)
 # What a CHECK may consist of, besides columns and constants. None of it can raise an error, whatever the row holds.
 _SAFE_WORDS: Final = frozenset({"AND", "OR", "NOT", "IS", "NULL", "IN", "BETWEEN", "JSON_VALID"})
 _SAFE_SIGNS: Final = r"[-+*/<>=!(),.]|\d+(\.\d+)?"
 _OWN_COLLATION: Final = r'(?i)\bCOLLATE\b(?!\s*"?(?:BINARY|NOCASE|RTRIM)\b)'
 
 
-class Parsed(NamedTuple):
+class ParsedAddition(NamedTuple):
     """An UPDATE in which each column gets a constant, or its own value plus or minus a parameter."""
 
     table: str
@@ -47,7 +56,7 @@ class Parsed(NamedTuple):
     searched: set[str]  # those of them that must equal a parameter
 
 
-class Columns(NamedTuple):
+class AdditionColumns(NamedTuple):
     """What an addition may do with the columns of one table."""
 
     changeable: frozenset[str] = frozenset()
@@ -56,7 +65,7 @@ class Columns(NamedTuple):
     names: frozenset[str] = frozenset()
 
 
-def parse(sql: str, parameters: Any) -> Parsed | None:
+def parse_addition(sql: str, parameters: Any) -> ParsedAddition | None:
     """Return None unless the statement has the form of an addition."""
     if not sql.startswith("UPDATE") or len(sql) > MAX_LENGTH or not isinstance(parameters, (list, tuple)):
         return None
@@ -64,46 +73,72 @@ def parse(sql: str, parameters: Any) -> Parsed | None:
 
 
 @lru_cache(maxsize=512)
-def _parse(sql: str) -> Parsed | None:
+def _parse(sql: str) -> ParsedAddition | None:
     if not (statement := re.fullmatch(_STATEMENT, sql)):
         return None
-    table, where = statement[1], statement[3] or ""
-    sets, tests = (text.replace(f'"{table}".', "") for text in (statement[2], where))
-    assignments = list(re.finditer(_ASSIGNMENT, sets))
-    if "".join(each[0] for each in assignments) != sets or len({each[1] for each in assignments}) < len(assignments):
+    table, where = statement["table"], statement["where"] or ""
+    set_clause = statement["assignments"].replace(f'"{table}".', "")
+    assignments = _parse_assignments(set_clause)
+    tests = _parse_tests(where.replace(f'"{table}".', ""))
+    if assignments is None or tests is None:
         return None
-    added = {
-        each[1]: (-1 if each[2] == "-" else 1, sets.count("?", 0, each.start()))
-        for each in assignments
-        if each[2] or each[3]
-    }
-    terms = (tests[1:-1] if tests.startswith("(") and tests.endswith(")") else tests).split(" AND ") if tests else []
-    found = [test for term in terms if (test := re.fullmatch(_TEST, term))]
-    if not added or len(found) < len(terms):
+    added, assigned = {}, []
+    for assignment in assignments:
+        if assignment["sign"] or assignment["reversed"]:
+            sign = -1 if assignment["sign"] == "-" else 1
+            added[assignment["column"]] = sign, set_clause.count("?", 0, assignment.start())
+        else:
+            assigned.append(assignment["column"])
+    if not added:
         return None
-    assigned = [each[1] for each in assignments if each[1] not in added]
-    searched = {test[1] for test in found if test[2] and not test[0].startswith("NOT")}
-    return Parsed(table, added, assigned, where, sets.count("?"), {test[1] for test in found}, searched)
+    tested = {test["column"] for test in tests}
+    searched = {test["column"] for test in tests if test["equality"] and not test["negated"]}
+    return ParsedAddition(table, added, assigned, where, set_clause.count("?"), tested, searched)
+
+
+def _parse_assignments(set_clause: str) -> list[re.Match[str]] | None:
+    """Return None unless the clause consists of nothing but known assignments, each to another column."""
+    assignments = list(re.finditer(_ASSIGNMENT, set_clause))
+    is_complete = "".join(assignment.group() for assignment in assignments) == set_clause
+    columns = {assignment["column"] for assignment in assignments}
+    return assignments if is_complete and len(columns) == len(assignments) else None
+
+
+def _parse_tests(where: str) -> list[re.Match[str]] | None:
+    """Return None unless the condition consists of known tests that are joined with AND."""
+    if not where:
+        return []
+    if where.startswith("(") and where.endswith(")"):
+        where = where[1:-1]
+    terms = where.split(" AND ")
+    tests = [test for term in terms if (test := re.fullmatch(_TEST, term))]
+    return tests if len(tests) == len(terms) else None
 
 
 def _has_unsafe_check(definition: str) -> bool:
     """Return whether a CHECK could raise another error than its own, which would stop apply on every host."""
-    tokens, depth = sqlite_tokens(definition), 0
-    for before, token in zip(tokens, tokens[1:], strict=False):  # noqa: RUF007
+    depth = 0  # of parentheses inside a CHECK
+    for before, token in pairwise(sqlite_tokens(definition)):
         if not depth and (before.kind, before.text) != (TokenKind.WORD, "CHECK"):
             continue
-        if token.kind == TokenKind.WORD and token.text not in _SAFE_WORDS:
+        if not _is_safe(before, token):
             return True
         if token.kind == TokenKind.OTHER:
-            if not re.fullmatch(_SAFE_SIGNS, token.text) or (before.kind, token.text) == (TokenKind.NAME, "("):
-                return True
-            if (before.text, token.text) == ("-", ">"):  # JSON's operator
-                return True
-            depth += (token.text == "(") - (token.text == ")")
+            depth += nesting(token.text)
     return False
 
 
-def _columns_of(schema: Schema, table: SQLiteTable) -> Columns:
+def _is_safe(before: Token, token: Token) -> bool:
+    if token.kind == TokenKind.WORD:
+        return token.text in _SAFE_WORDS
+    if token.kind != TokenKind.OTHER:
+        return True
+    calls_quoted_function = before.kind == TokenKind.NAME and token.text == "("
+    is_json_operator = before.text == "-" and token.text == ">"
+    return bool(re.fullmatch(_SAFE_SIGNS, token.text)) and not calls_quoted_function and not is_json_operator
+
+
+def _columns_of(schema: Schema, table: SQLiteTable) -> AdditionColumns:
     """No column is changeable if the database computes anything from the table's rows."""
     name, definition, declared = table.name, schema.definition(table.name), schema.declared_types(table.name)
     indexes = schema.indexes(name)
@@ -117,14 +152,14 @@ def _columns_of(schema: Schema, table: SQLiteTable) -> Columns:
         or _has_unsafe_check(definition)
         or re.search(_OWN_COLLATION, definition)
     ):
-        return Columns()
+        return AdditionColumns()
     fixed = {table.columns[position] for position in table.unique}
     fixed.update(column for key in table.foreign_keys for column in key.columns)
-    return Columns(
-        frozenset(table.columns) - fixed,
-        frozenset([table.columns[table.key[0]], *(index.columns[0] for index in indexes)]),
-        frozenset(column for index in indexes for column in index.columns),
-        frozenset(declared),
+    return AdditionColumns(
+        changeable=frozenset(table.columns) - fixed,
+        searchable=frozenset([table.first_key_column, *(index.columns[0] for index in indexes)]),
+        indexed=frozenset(column for index in indexes for column in index.columns),
+        names=frozenset(declared),
     )
 
 
@@ -133,17 +168,19 @@ class Additions:
 
     def __init__(self, capture: Capture) -> None:
         self._capture = capture
-        self._known: dict[str, tuple[SQLiteTable, Columns]] = {}
+        self._known: dict[str, tuple[SQLiteTable, AdditionColumns]] = {}
         self.tables: set[str] = set()  # those that the open transaction has added to
 
-    def columns(self, name: str) -> Columns:
+    def columns(self, name: str) -> AdditionColumns:
         if not is_replicated(name) or (table := self._capture.schema.find(name)) is None:
-            return Columns()
-        if name not in self._known or self._known[name][0] is not table:  # the schema has been read again
-            self._known[name] = table, _columns_of(self._capture.schema, table)
-        return self._known[name][1]
+            return AdditionColumns()
+        known_table, columns = self._known.get(name, (None, AdditionColumns()))
+        if known_table is not table:  # the schema has been read again
+            columns = _columns_of(self._capture.schema, table)
+            self._known[name] = table, columns
+        return columns
 
-    def _step_for(self, parsed: Parsed, parameters: Sequence[Any]) -> Addition | None:
+    def _step_for(self, parsed: ParsedAddition, parameters: Sequence[Any]) -> Addition | None:
         """Return the step without its `count` and `assigned`, or None if the table or a parameter rules it out."""
         columns = self.columns(parsed.table)
         if not columns.changeable.issuperset([*parsed.added, *parsed.assigned]):
@@ -157,9 +194,9 @@ class Additions:
         if {*map(type, compared)} - {int, bool, str, bytes}:  # SQLite may adapt a value of any other type
             return None
         added = {name: sign * parameters[position] for name, (sign, position) in parsed.added.items()}
-        return Addition(parsed.table, parsed.where, compared, 0, added, {})
+        return Addition(parsed.table, parsed.where, compared, count=0, added=added, assigned={})
 
-    def replace_rows(self, parsed: Parsed, parameters: Sequence[Any], start: int) -> bool:
+    def replace_rows(self, parsed: ParsedAddition, parameters: Sequence[Any], start: int) -> bool:
         """Replace the captured changes from `start` on with an Addition, and return whether that was possible."""
         sink = self._capture.sink
         count = len(sink.changes) - start
@@ -168,9 +205,10 @@ class Additions:
         rows = list(changed_rows(sink.changes.between(start, start + count), sink.table_schemas))
         table, _, new = rows[0]
         positions = table.positions
-        if any(type(image[positions[name]]) is not int for row in rows for image in row[1:] for name in step.added):
+        images = [image for _, old_image, new_image in rows for image in (old_image, new_image)]
+        if any(type(image[positions[name]]) is not int for image in images for name in step.added):
             return False
-        sink.cut(start)
+        sink.truncate(start)
         sink.changes.append(
             replace(step, count=count, assigned={name: new[positions[name]] for name in parsed.assigned})
         )

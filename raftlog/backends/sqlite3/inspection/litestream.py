@@ -19,6 +19,8 @@ from raftlog.apply.administration import administration_of
 
 PROCESSES: Final = Path("/proc")
 DEFAULT_CONFIGURATION: Final = "/etc/litestream.yml"
+# The value of a `path` or `dir` key in the configuration file, which is YAML.
+_PATH_SETTING: Final = r"""(?m)^[\s-]*(?:path|dir):\s*["']?([^"'#\0\n]*[^"'#\0\s])"""
 _TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND name GLOB '_litestream_*' ORDER BY name"
 
 
@@ -32,12 +34,13 @@ def litestream_problem(alias: str) -> str:
     signs = [f"process {pid}" for pid in _processes_that_replicate(database)] + [f"table {name}" for name in tables]
     if not signs:
         return ""
-    drops = " ".join(f"DROP TABLE {name};" for name in tables)
+    advice = "Stop and disable it on every host, for example with `systemctl disable --now litestream`"
+    if tables:
+        drops = " ".join(f"DROP TABLE {name};" for name in tables)
+        advice += f', and then remove its tables: `sqlite3 {database} "{drops}"`'
     return (
-        f"Litestream uses {database} ({', '.join(signs)}). It writes to the file, so this host would diverge. Stop "
-        "and disable it on every host, for example with `systemctl disable --now litestream`"
-        + (f', and then remove its tables: `sqlite3 {database} "{drops}"`' if tables else "")
-        + ". For continuous backups, set RAFTLOG['BACKUP_STORAGE'] instead."
+        f"Litestream uses {database} ({', '.join(signs)}). It writes to the file, so this host would diverge. "
+        f"{advice}. For continuous backups, set RAFTLOG['BACKUP_STORAGE'] instead."
     )
 
 
@@ -57,7 +60,5 @@ def _paths_in(process: Path, arguments: list[str]) -> list[str]:
     options = [position for position, word in enumerate(words[:-1]) if word in ("-config", "--config")]
     configuration = process / "cwd" / (words[options[0] + 1] if options else DEFAULT_CONFIGURATION)
     with contextlib.suppress(OSError):
-        words += re.findall(
-            r"""(?m)^[\s-]*(?:path|dir):\s*["']?([^"'#\0\n]*[^"'#\0\s])""", configuration.read_text(errors="replace")
-        )
+        words += re.findall(_PATH_SETTING, configuration.read_text(errors="replace"))
     return words

@@ -40,6 +40,7 @@ class SideConnection(sqlite3.Connection):
         super().__init__(database, **options)
         try:
             is_read_only = database.endswith("?mode=ro")
+            # Switching to WAL mode writes to the file, unless that is already its mode.
             keeps_mode = is_read_only and self.execute("PRAGMA journal_mode").fetchone() != ("wal",)
         except sqlite3.Error:
             self.close()
@@ -65,12 +66,18 @@ def connect(alias: str, name: str | Path, mode: str) -> sqlite3.Connection:
     """Connect to the file `name` in autocommit mode, set up like `DATABASES[alias]`. Raises sqlite3.Error."""
     project: Any = connections[alias]
     backend = type(project)(copy.copy(project.settings_dict), alias)
-    own = {"database": file_uri(name, mode), "factory": SideConnection, "isolation_level": None, "detect_types": 0}
-    raw: sqlite3.Connection = backend.get_new_connection(backend.get_connection_params() | own)
+    overrides = {
+        "database": file_uri(name, mode),
+        "factory": SideConnection,
+        "isolation_level": None,
+        "detect_types": 0,
+    }
+    raw: sqlite3.Connection = backend.get_new_connection(backend.get_connection_params() | overrides)
     # Receivers get Django's own wrapper, whose cursors do not go through the log.
     stock: Any = next(each for each in type(project).__mro__ if each.__module__.startswith("django."))
     wrapper = stock(backend.settings_dict, alias)
-    wrapper.connection, wrapper.autocommit = raw, True
+    wrapper.connection = raw
+    wrapper.autocommit = True
     connections[alias] = wrapper  # for receivers that use django.db.connection instead of their argument
     try:
         connection_created.send(sender=type(project), connection=wrapper)
@@ -82,5 +89,6 @@ def connect(alias: str, name: str | Path, mode: str) -> sqlite3.Connection:
     finally:
         connections[alias] = project
     raw.set_authorizer(None)
-    raw.row_factory, raw.text_factory = None, str
+    raw.row_factory = None
+    raw.text_factory = str
     return raw

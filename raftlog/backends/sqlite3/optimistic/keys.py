@@ -6,19 +6,16 @@ key that way, so the ORM allocates theirs from the leader's sequence instead.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Final
 
 from raftlog.apply.transactions.certify import check_keys_in_order
 from raftlog.apply.transactions.step_builder import StepBuilder
 from raftlog.apply.transactions.write_set import Inserts, KeyOrigin
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.backends.sqlite3.apply.entry import counter_of, first_free_key
+from raftlog.backends.sqlite3.apply.counters import LAST_KEY, counter_of, first_free_key
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.raft.coordinator.messages import KeyRequest
-
-_LAST_KEY: Final = 2**63 - 1
 
 
 @dataclass
@@ -47,19 +44,20 @@ class TransactionKeys:
         if table_schema is None or not table_schema.autoincrement:
             return None
         counter = first_free_key(applier.cursor, table_schema) - 1
-        if counter + count > _LAST_KEY // 2:  # near the end, SQLite's own error applies
+        if counter + count > LAST_KEY // 2:  # leave the last keys to SQLite, which raises its own error
             return None
-        return KeyRequest(
-            table_schema.name, count, counter, applier.versions.table(table_schema.name).schema_changed
-        ), base
+        epoch = applier.versions.table(table_schema.name).schema_changed
+        return KeyRequest(table_schema.name, count, counter, epoch), base
 
     def allocate(self, log: TransactionLog, key_request: KeyRequest, base: int) -> list[int]:
         """Wait for the leader. This does not use SQLite. Raises TransactionNotProposed."""
         first, term = log.allocate_keys(key_request)
         allocated = self.tables.setdefault(key_request.table, _Allocated(base, term))
-        allocated.term = term if term == allocated.term else 0
-        allocated.keys.update(range(first, first + key_request.count))
-        return list(range(first, first + key_request.count))
+        if term != allocated.term:
+            allocated.term = 0
+        keys = list(range(first, first + key_request.count))
+        allocated.keys.update(keys)
+        return keys
 
     def check(self) -> None:
         """Raise Refused if the keys are no longer valid, before INSERT OR IGNORE can mistake one for a duplicate."""
@@ -71,26 +69,32 @@ class TransactionKeys:
 
     def origins(self, builder: StepBuilder) -> tuple[list[KeyOrigin], set[str]]:
         """Return the origins of the allocated keys in the steps, and the tables in which other keys were inserted."""
-        counted: set[str] = set()
+        with_other_keys: set[str] = set()
         lowest: dict[str, int] = {}  # of the allocated keys in use
-        for step in builder.all_steps():
-            if type(step) is Inserts and (name := builder.tables[step.table][0]):
-                table_schema = self._applier.schema.find(name)
-                if table_schema is not None and table_schema.autoincrement:
-                    position = table_schema.positions[table_schema.autoincrement]
-                    keys = {row[position] for row in step.rows}
-                    used = keys & self.tables[name].keys if name in self.tables else set()
-                    if used:
-                        lowest[name] = min(lowest.get(name, _LAST_KEY), *used)
-                    if used != keys:
-                        counted.add(name)
+        for name, keys in self._inserted_keys(builder):
+            allocated_keys = keys & self.tables[name].keys if name in self.tables else set()
+            if allocated_keys:
+                lowest[name] = min(lowest.get(name, LAST_KEY), *allocated_keys)
+            if allocated_keys != keys:
+                with_other_keys.add(name)
         origins = [
-            KeyOrigin(name, lowest[name], allocated.base, 0 if name in counted else allocated.term)
+            KeyOrigin(name, lowest[name], allocated.base, 0 if name in with_other_keys else allocated.term)
             for name, allocated in self.tables.items()
             if name in lowest
         ]
-        return origins, counted
+        return origins, with_other_keys
 
-    def counted(self, keys: Iterable[tuple[str, int]]) -> set[str]:
+    def _inserted_keys(self, builder: StepBuilder) -> Iterator[tuple[str, set[int]]]:
+        """Yield the table and the keys of each step that inserts into a table with AUTOINCREMENT."""
+        for step in builder.all_steps():
+            if type(step) is not Inserts:
+                continue
+            name, _ = builder.tables[step.table]
+            table_schema = self._applier.schema.find(name)
+            if table_schema is not None and table_schema.autoincrement:
+                position = table_schema.positions[table_schema.autoincrement]
+                yield name, {row[position] for row in step.rows}
+
+    def tables_of_unallocated(self, keys: Iterable[tuple[str, int]]) -> set[str]:
         """Return the tables of the keys that were not allocated. Such a key depends on the whole table, like a read."""
         return {name for name, key in keys if name not in self.tables or key not in self.tables[name].keys}

@@ -15,16 +15,20 @@ from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import NO_VERSIONS, TableVersions
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.backends.sqlite3.own_connection import connect
+from raftlog.backends.sqlite3.connection.side import connect
+from raftlog.backends.sqlite3.inspection.virtual_contents import (
+    has_own_content,
+    passes_integrity_check,
+    read_virtual_table,
+)
 from raftlog.backends.sqlite3.schema.computed import computed_values, has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.backends.sqlite3.virtual_contents import answers, is_whole, keeps_content
 
 PAUSE_STEPS: Final = 100_000  # SQLite virtual machine steps between pauses in a long statement
 
 
 class TableReader:
-    """Implements fingerprints.differences.TableReader. Raises sqlite3.Error if the file cannot be read."""
+    """Implements TableReader (operations/divergence/differences.py). Raises sqlite3.Error for an unreadable file."""
 
     def __init__(self, alias: str, path: Path) -> None:
         self._connection = connect(alias, path, "ro")
@@ -79,22 +83,26 @@ class Snapshot(BaseSnapshot):
     def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         run, virtual_tables = self._connection.execute, self._schema.virtual_tables
         for name in sorted(virtual_tables.modules):
-            if keeps_content(virtual_tables, name):
-                yield name, answers(run, virtual_tables, name), is_whole(run, virtual_tables, name)
+            if has_own_content(virtual_tables, name):
+                rows = read_virtual_table(run, virtual_tables, name)
+                yield name, rows, passes_integrity_check(run, virtual_tables, name)
 
     def stale_indexes(self, pause: Callable[[], None]) -> dict[str, str]:
         self._connection.execute("PRAGMA ignore_check_constraints = ON")
         found = {
-            table: self._check(table, pause) for table in self.tables() if has_computed_keys(self._connection, table)
+            table: self._check_integrity(table, pause)
+            for table in self.tables()
+            if has_computed_keys(self._connection, table)
         }
         return {table: text for table, text in found.items() if text != "ok"}
 
-    def _check(self, table: str, pause: Callable[[], None]) -> str:
+    def _check_integrity(self, table: str, pause: Callable[[], None]) -> str:
         self._connection.set_progress_handler(pause, PAUSE_STEPS)
         try:
             return str(self._connection.execute(f"PRAGMA integrity_check({quoted(table)})").fetchall()[0][0])
         except sqlite3.OperationalError as error:
-            pause()  # if it raised before, SQLite has replaced its exception with "interrupted"
+            # If pause() has raised to cancel the check, SQLite reports only "interrupted". Let it raise again.
+            pause()
             return str(error)  # for example, a function is missing
         finally:
             self._connection.set_progress_handler(None, 0)
@@ -105,7 +113,7 @@ class Snapshot(BaseSnapshot):
     def _images(
         self, table_schema: SQLiteTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
     ) -> list[Any]:
-        key = ", ".join(quoted(table_schema.columns[position]) for position in table_schema.key)
+        key = ", ".join(table_schema.quoted_key)
         conditions = [f"({key}) {operator} ({', '.join('?' * len(bound))})" for operator, bound in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
         selected = ", ".join(f"+{value}" for value in [*map(quoted, table_schema.columns), *computed])

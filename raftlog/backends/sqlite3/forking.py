@@ -20,7 +20,7 @@ from typing import Any, Final
 from django.db import connections
 
 from raftlog.backends.sqlite3 import idle_pool
-from raftlog.backends.sqlite3.locks.connection_lock import gate
+from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
@@ -30,7 +30,7 @@ logger = logging.getLogger("raftlog.apply")
 LONGEST_WAIT: Final = 30.0  # seconds
 POLL_INTERVAL: Final = 0.001  # seconds
 
-# The transactions of all open connections. DatabaseWrapper adds each, with the gate held.
+# The transactions of all open connections. DatabaseWrapper adds each, with `fork_lock` held.
 transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
 # The DatabaseWrappers of all threads. Each one adds itself.
 wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -46,14 +46,14 @@ def _end_transactions() -> None:
     The node is still running, so these transactions can commit.
     """
     _forking.acquire()
-    if _writes():
-        return  # the other threads wait for this one
+    if _is_writing():
+        return  # the other writers are waiting for this thread's write lock, so waiting for them would deadlock
     own = _own_transactions()
-    with gate:
+    with fork_lock:
         others = [
             transaction for transaction in transactions if not (transaction in own or transaction.belongs_to_node)
         ]
-    _wait_for_all(others, _take)
+    _wait_for_all(others, _try_lock)
 
 
 def _wait_for_all(wanted: Iterable[Transaction], condition: Callable[[Transaction], bool]) -> bool:
@@ -67,7 +67,7 @@ def _wait_for_all(wanted: Iterable[Transaction], condition: Callable[[Transactio
     return True
 
 
-def _take(transaction: Transaction) -> bool:
+def _try_lock(transaction: Transaction) -> bool:
     """Lock a connection until _after_fork(). Returns False if it is in use or has a writing transaction."""
     if not transaction.lock.acquire(blocking=False):
         return False
@@ -79,10 +79,14 @@ def _take(transaction: Transaction) -> bool:
 
 
 def _before_fork() -> None:
-    gate.acquire()
+    fork_lock.acquire()
     own = _own_transactions()
-    # A thread that is outside SQLite must pass the gate to re-enter it.
-    if not _wait_for_all(list(transactions), lambda each: each.lock.is_outside or each in own or _take(each)):
+
+    def stays_outside_sqlite(transaction: Transaction) -> bool:
+        # A thread that is waiting outside SQLite must take `fork_lock` to re-enter it.
+        return transaction.lock.is_outside or transaction in own or _try_lock(transaction)
+
+    if not _wait_for_all(list(transactions), stays_outside_sqlite):
         logger.warning(
             "forking while a thread has been using the database for %g s, so the child process may find it locked. "
             "Fork before threads use the database, or use the start method 'spawn'",
@@ -91,7 +95,7 @@ def _before_fork() -> None:
         )
 
 
-def _writes() -> bool:
+def _is_writing() -> bool:
     """Return whether the forking thread has a writing transaction."""
     return any(transaction.write_lock.held for transaction in _own_transactions())
 
@@ -110,11 +114,11 @@ def _after_fork() -> None:
     for transaction in _held:
         transaction.lock.release()
     _held.clear()
-    gate.release()
+    fork_lock.release()
 
 
 def _after_fork_in_child() -> None:
-    if _forking.locked():  # not after a fork that ran no hooks
+    if _forking.locked():  # a fork that ran no hooks, as uWSGI's, has locked nothing
         _after_fork()
         _forking.release()
     others = set(transactions) - _own_transactions()
@@ -128,7 +132,7 @@ def _after_fork_in_child() -> None:
         wrapper.forked()
 
 
-forks.in_write_transaction.append(_writes)
+forks.in_write_transaction.append(_is_writing)
 forks.pauses[forks.TRANSACTIONS] = forks.Pause(_end_transactions, _forking.release)
 forks.pauses[forks.DATABASE] = forks.Pause(_before_fork, _after_fork)
 forks.in_child(_after_fork_in_child)

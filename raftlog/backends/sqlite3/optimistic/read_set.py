@@ -15,15 +15,15 @@ from raftlog.apply.transactions.row_ids import Key, is_packed, pack
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.apply.transactions.write_set import Captured
-from raftlog.backends.sqlite3.capture.triggers import changed_rows
+from raftlog.backends.sqlite3.capture.sink import changed_rows
+from raftlog.backends.sqlite3.optimistic.lookups import StatementReads, find_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.backends.sqlite3.sql.lookups import Found, find_keys
 from raftlog.backends.sqlite3.sql.statements import EVERYTHING, StatementInfo
 from raftlog.sql.statements import StatementKind
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
-_KEPT: Final = 512
-MAX_PACKED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
+MAX_PENDING: Final = 512
+MAX_ENCODED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
 
 @dataclass
@@ -32,23 +32,27 @@ class Reads:
 
     tables: set[str] = field(default_factory=set)
     rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
-    packed: int = 0  # how many of `rows` stand for many keys
-    packed_bytes: int = 0
+    # How many items of `rows` each encode many keys (row_ids.py), and their size.
+    encoded_count: int = 0
+    encoded_bytes: int = 0
 
     def bound_memory(self) -> None:
-        """Pack the keys if there are many. Once the packed ones are too large, whole tables count as read instead."""
-        if len(self.rows) - self.packed <= MAX_VERSIONED_ROWS:
+        """Encode the keys compactly if there are many. Once even that is too large, whole tables count as read."""
+        if len(self.rows) - self.encoded_count <= MAX_VERSIONED_ROWS:
             return
-        loose: dict[str, tuple[Any, list[Key]]] = {}
-        for name, key in [row for row in self.rows if not is_packed(row[1])]:
-            loose.setdefault(name, (self.rows.pop((name, key)), []))[1].append(key)
-        for name, (table_schema, keys) in loose.items():
-            if self.packed_bytes > MAX_PACKED_BYTES:
+        table_schemas: dict[str, Any] = {}
+        keys_by_table: dict[str, list[Key]] = {}
+        for name, key in [(name, key) for name, key in self.rows if not is_packed(key)]:
+            table_schemas.setdefault(name, self.rows.pop((name, key)))
+            keys_by_table.setdefault(name, []).append(key)
+        for name, keys in keys_by_table.items():
+            if self.encoded_bytes > MAX_ENCODED_BYTES:
                 self.tables.add(name)
             elif name not in self.tables:
-                self.rows[name, (key := pack(keys))] = table_schema
-                self.packed_bytes += len(key[1])
-        self.packed = len(self.rows)
+                encoded = pack(keys)
+                self.rows[name, encoded] = table_schemas[name]
+                self.encoded_bytes += len(encoded[1])
+        self.encoded_count = len(self.rows)
 
 
 class ReadSet:
@@ -61,12 +65,12 @@ class ReadSet:
         self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         # Executions not yet analysed: (statement, parameters).
-        self._runs: list[tuple[StatementInfo, Any]] = []
+        self._pending: list[tuple[StatementInfo, Any]] = []
         self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
         self._deferred: dict[str, list[tuple[StatementInfo, Any]]] = {}  # by table; see defer()
 
     def __bool__(self) -> bool:
-        return bool(self._runs or self._reads.tables or self._reads.rows)
+        return bool(self._pending or self._reads.tables or self._reads.rows)
 
     def defer(self, table: str, info: StatementInfo, parameters: Any) -> None:
         """Record an addition that changes an indexed column. It counts as a read once its table is read.
@@ -78,12 +82,14 @@ class ReadSet:
     def add(self, info: StatementInfo, parameters: Any) -> None:
         if not self.is_recording:
             return
-        for table in self._deferred.keys() & info.tables_read() if self._deferred else ():
-            self._runs += self._deferred.pop(table)
-        parameters = tuple(parameters) if type(parameters) is list else parameters  # the caller may reuse it
-        self._runs.append((info, parameters))
+        if self._deferred:
+            for table in self._deferred.keys() & info.tables_read():
+                self._pending += self._deferred.pop(table)
+        if type(parameters) is list:
+            parameters = tuple(parameters)  # the caller may change its list before the analysis
+        self._pending.append((info, parameters))
         self._has_joins |= info.joins
-        if len(self._runs) >= _KEPT:
+        if len(self._pending) >= MAX_PENDING:
             with self._internal:
                 self._schema.refresh()  # before the first write, it may be older than the snapshot
             self._analyse(follows_joins=True)
@@ -100,7 +106,7 @@ class ReadSet:
         self._analyse(follows_joins=True)
         return self._reads
 
-    def read_by(self, info: StatementInfo, parameters: Any, *, follows_joins: bool = False) -> Found | None:
+    def read_by(self, info: StatementInfo, parameters: Any, *, follows_joins: bool = False) -> StatementReads | None:
         """Return what a statement reads by its own text, or None if it cannot be analysed. It need not have run.
 
         This leaves out what its triggers and foreign key actions read.
@@ -110,23 +116,23 @@ class ReadSet:
 
     def _analyse(self, *, follows_joins: bool) -> None:
         with self._internal:
-            for info, parameters in self._runs:
+            for info, parameters in self._pending:
                 found = self._all_read_by(info, parameters, follows_joins)
                 self._reads.tables |= found.tables
                 self._reads.rows |= found.rows
-            self._runs = []
+            self._pending = []
             self._reads.bound_memory()
             self._reads.tables = self._replicated(self._reads.tables)
 
-    def _all_read_by(self, info: StatementInfo, parameters: Any, follows_joins: bool) -> Found:
+    def _all_read_by(self, info: StatementInfo, parameters: Any, follows_joins: bool) -> StatementReads:
         implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
         found = None
         if info.prepared and not info.adds_rows_only:
             found = self.read_by(info, parameters, follows_joins=follows_joins)
         if found is None:
-            return Found(info.tables_read() | implied, {})
+            return StatementReads(info.tables_read() | implied, {})
         # A writing statement's other reads are for foreign keys, which every host checks.
-        others = (info.writes if info.kind is StatementKind.WRITE else info.reads) - found.named
+        others = (info.writes if info.kind is StatementKind.WRITE else info.reads) - found.table_names
         found.tables.update(others, implied, info.trigger_reads)
         return found
 
@@ -135,9 +141,11 @@ class ReadSet:
         table_schema = self._schema.find(name)
         if table_schema is None:
             return False
-        if table_schema.resolves:  # apply would silently drop a row if another entry took its unique value
+        # Under ON CONFLICT IGNORE or REPLACE, apply would silently drop a row if another entry took its unique value.
+        if table_schema.resolves:
             return True
-        key = table_schema.rowid_key  # SQLite takes the highest key plus one (rule: keys in order)
+        # A row without a key gets the table's highest key plus one (rule: keys in order).
+        key = table_schema.rowid_key
         return bool(key) and info.adds_rows_only and info.may_omit(key, parameters)
 
     def _replicated(self, tables: set[str]) -> set[str]:
@@ -151,7 +159,7 @@ class ReadSet:
     def add_all_tables(self) -> None:
         self.add_tables(self._replicated({EVERYTHING}))
 
-    def undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]) -> None:
+    def add_undone(self, changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]) -> None:
         """Record the reads implied by changes that are being rolled back to a savepoint.
 
         The transaction has learned that a key or unique value was free, and that foreign keys allowed the changes.

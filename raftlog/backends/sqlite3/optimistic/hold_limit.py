@@ -1,4 +1,4 @@
-"""Tells a transaction when to give its host's write lock back (pause.py; rule: one lock)."""
+"""Tells a transaction when to release its host's write lock (hold_watch.py; rule: one lock)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import Final
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.utils import clock
 
-IDLE_LIMIT: Final = 0.005  # seconds without a statement after which the transaction gives way
-HOLD_LIMIT: Final = 0.25  # seconds after which it gives way between two statements, even if it is busy
+IDLE_LIMIT: Final = 0.005  # seconds without a statement after which the transaction releases the lock
+HOLD_LIMIT: Final = 0.25  # seconds after which it does so between two statements, even if it is busy
 INTERRUPT_AFTER: Final = 1.0  # further seconds after which a running statement is interrupted
 REPEAT_INTERVAL: Final = 0.02  # seconds between checks after HOLD_LIMIT
 
@@ -20,7 +20,7 @@ class HoldLimit:
 
     Args:
         is_exempt: Returns whether the transaction has the cluster's write lock. Any thread may call it.
-        give_way: Releases the host's write lock. It is called with the connection's lock held.
+        release: Releases the host's write lock. It is called with the connection's lock held.
     """
 
     def __init__(
@@ -28,19 +28,20 @@ class HoldLimit:
         lock: ConnectionLock,
         interrupt: Callable[[], None],
         is_exempt: Callable[[], bool],
-        give_way: Callable[[], None],
+        release: Callable[[], None],
     ) -> None:
         self._lock = lock
         self._interrupt = interrupt
         self._is_exempt = is_exempt
-        self._give_way = give_way
+        self._release = release
         self._idle_limit = IDLE_LIMIT
-        self._began_at = self._used_at = clock.monotonic()  # `_used_at` is when the last statement began
+        self._began_at = clock.monotonic()
+        self._used_at = self._began_at  # when the last statement began
         self._ends_at = self._began_at + HOLD_LIMIT
-        # `_is_on` changes only with both locks held, so either is enough to read it. The guard is held during an
-        # interrupt, so that none can arrive after end().
+        # `_is_active` changes only under both the connection's lock and `_guard`, so either is enough to read it. The
+        # guard is held during an interrupt, so that none can arrive after end().
         self._guard = threading.Lock()
-        self._is_on = True
+        self._is_active = True
         self.passed_at = 0.0  # when check() first found HOLD_LIMIT exceeded, or 0
         # Whether check() has interrupted a statement. It stays true after the transaction ends.
         self.has_interrupted = False
@@ -48,17 +49,21 @@ class HoldLimit:
     def end(self) -> None:
         """Stop watching. The caller holds the connection's lock."""
         with self._guard:
-            self._is_on = False
+            self._is_active = False
 
     def before_statement(self) -> None:
-        """The caller holds the connection's lock, which the watchdog may never get from a busy transaction."""
+        """Release the lock if the limit has passed. The caller holds the connection's lock.
+
+        The watchdog needs that lock to do so itself, and may never get it from a busy transaction.
+        """
         self._used_at = clock.monotonic()
-        if self._is_on and self.passed_at:
-            self._give_way()
+        if self._is_active and self.passed_at:
+            self._release()
 
     def allow_idling(self, seconds: float) -> None:
         """Raise the idle limit, starting now. The caller holds the connection's lock."""
-        self._idle_limit, self._used_at = max(seconds, IDLE_LIMIT), clock.monotonic()
+        self._idle_limit = max(seconds, IDLE_LIMIT)
+        self._used_at = clock.monotonic()
 
     def first_check(self) -> float:
         """Return the seconds after which the watchdog first calls check()."""
@@ -66,12 +71,12 @@ class HoldLimit:
 
     def check(self) -> float | None:
         """Called by the watchdog thread. Returns the seconds until the next call, or None if none is needed."""
-        if not self._is_on:
+        if not self._is_active:
             return None
         if self._is_exempt():
             return REPEAT_INTERVAL
         now = clock.monotonic()
-        # Each check interrupts a busy transaction, so they become rarer the longer it has been busy.
+        # Each check takes the GIL from a busy transaction, so they become rarer the longer it has been busy.
         delay = min(max(self._idle_limit, now - self._began_at), self._ends_at - now)
         if delay > 0 and now < self._used_at + self._idle_limit:
             return delay
@@ -79,13 +84,13 @@ class HoldLimit:
             self.passed_at = self.passed_at or now
         if self._lock.acquire(blocking=False):
             try:
-                if self._is_on:
-                    self._give_way()
+                if self._is_active:
+                    self._release()
             finally:
                 self._lock.release()
             return None
         with self._guard:
-            if self._is_on and self.passed_at and now >= self.passed_at + INTERRUPT_AFTER:
+            if self._is_active and self.passed_at and now >= self.passed_at + INTERRUPT_AFTER:
                 self.has_interrupted = True
                 self._interrupt()
         return REPEAT_INTERVAL if self.passed_at else delay

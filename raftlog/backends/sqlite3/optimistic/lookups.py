@@ -1,4 +1,4 @@
-"""Turns the conditions of a statement (conditions.py) and its parameters into the keys that certify its result.
+"""Turns the conditions of a statement (sql/conditions.py) and its parameters into the keys that certify its result.
 
 Tables are limited one after the other, each by a primary key or lookup that covers all of its rows that matter. A join
 passes a limit on: `product.id = line.product_id` needs only the products that the covered lines refer to, and a small
@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from raftlog.apply.transactions.row_ids import Key
 from raftlog.apply.transactions.table_schema import MANY_VALUES, Lookup, TableSchema, is_replicated, quoted
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.sql.conditions import Column, Equal, Query, Terms, analyse
+from raftlog.sql.conditions import Column, Either, Equal, Query, Terms, analyse
 
 MAX_FOLLOWED: Final = 100  # a join is followed from at most this many rows
 MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to
@@ -27,28 +27,38 @@ MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to
 Rows = dict[tuple[str, Key], Any]  # as in Reads
 
 
-class Found(NamedTuple):
+class StatementReads(NamedTuple):
     """What one execution of a statement has read."""
 
     tables: set[str]  # as a whole
     rows: Rows
 
     @property
-    def named(self) -> set[str]:
+    def table_names(self) -> set[str]:
         return self.tables | {name for name, _ in self.rows}
 
 
-class Selection(NamedTuple):
+class LookupValues(NamedTuple):
     """The rows that have one of the given values in each of a lookup's columns."""
 
     lookup: Lookup
     values: list[Collection[Any]]
 
 
-Cover = list[Selection]  # together they contain all rows of a source that matter
+Cover = list[LookupValues]  # together they select all rows of a source that matter
 
 
-def find_keys(schema: Schema, cursor: sqlite3.Cursor, sql: str, parameters: Any, follows_joins: bool) -> Found | None:
+class _Option(NamedTuple):
+    """A source that could be limited next."""
+
+    source: int
+    values: dict[str, Collection[Any]]  # those that its conditions allow, by column
+    covers: list[Cover]
+
+
+def find_keys(
+    schema: Schema, cursor: sqlite3.Cursor, sql: str, parameters: Any, follows_joins: bool
+) -> StatementReads | None:
     """Return None if the statement cannot be analysed.
 
     Pass `follows_joins` only if the transaction has neither made nor undone changes since the statement began.
@@ -60,7 +70,7 @@ def find_keys(schema: Schema, cursor: sqlite3.Cursor, sql: str, parameters: Any,
     if None in tables:
         return None
     execution = _Execution(cursor, query, tables, parameters, follows_joins)
-    return execution.duplicates(query) if query.inserts else execution.found()
+    return execution.reads_of_insert(query) if query.inserts else execution.reads()
 
 
 def are_exact(values: Iterable[Any], kind: type) -> bool:
@@ -82,16 +92,17 @@ class _Execution:
         self._covers: dict[int, Cover | None] = {}  # of the sources that are done; None is the whole table
         self._values: dict[Column, Collection[Any] | None] = {}  # all that their columns can have, or None if unknown
 
-    def found(self) -> Found:
-        found = Found(set(), {})
+    def reads(self) -> StatementReads:
+        found = StatementReads(set(), {})
         while len(self._covers) < len(self._sources):
-            source, known, covers = min(self._options(), key=lambda option: self._rank(option[2]))
+            source, known, covers = min(self._options(), key=lambda option: self._rank(option.covers))
             self._values.update((Column(source, name), values) for name, values in known.items())
-            self._covers[source] = cover = self._narrowest(source, covers)
+            cover = self._narrowest(source, covers)
+            self._covers[source] = cover
             self._add(found, self._tables[source], cover)
         return found
 
-    def duplicates(self, query: Query) -> Found | None:
+    def reads_of_insert(self, query: Query) -> StatementReads | None:
         """An INSERT that skips duplicates reads the rows that have one of its unique values."""
         table_schema, width, given = self._tables[0], len(query.inserts), self._parameters
         if not table_schema.unique_lookups:
@@ -104,19 +115,22 @@ class _Execution:
                 if not are_exact(by_name.get(name, [None]), kind):
                     return None
             rows = zip(*(by_name[name] for name in lookup.columns), strict=False)
-            cover += [Selection(lookup, [[value] for value in row]) for row in rows]
-        found = Found(set(), {})
+            cover += [LookupValues(lookup, [[value] for value in row]) for row in rows]
+        found = StatementReads(set(), {})
         self._add(found, table_schema, cover or None)
         return found
 
-    def _options(self) -> Iterator[tuple[int, dict[str, Collection[Any]], list[Cover]]]:
+    def _options(self) -> Iterator[_Option]:
         for number, source in enumerate(self._sources):
             if number not in self._covers:
-                yield number, *self._possible(number, source.terms)
+                yield _Option(number, *self._possible(number, source.terms))
 
     @staticmethod
     def _rank(covers: list[Cover]) -> int:
-        return 2 if not covers else not any(map(_is_unique, covers))
+        """Sources with unique lookups are limited first, because they pass the narrowest limits on to the others."""
+        if not covers:
+            return 2
+        return 0 if any(map(_is_unique, covers)) else 1
 
     def _possible(self, source: int, terms: Terms) -> tuple[dict[str, Collection[Any]], list[Cover]]:
         """Return the values that the terms allow in each column, and every way to cover the rows."""
@@ -125,18 +139,26 @@ class _Execution:
         alternatives: list[Cover] = []
         for term in terms:
             if isinstance(term, Equal):
-                name, values = term.column.name, self._allowed(table_schema.comparable.get(term.column.name), term.to)
+                name = term.column.name
+                values = self._allowed(table_schema.comparable.get(name), term.to)
                 if values is not None and len(values) <= len(known.get(name, values)):
                     known[name] = values
-            elif all(branches := [self._possible(source, branch)[1] for branch in term.branches]):
-                alternatives.append([each for covers in branches for each in self._narrowest(source, covers) or ()])
+            elif (cover := self._cover_of_branches(source, term)) is not None:
+                alternatives.append(cover)
         covers = []
         for lookup in (table_schema.primary, *table_schema.lookups):
             if lookup and all(name in known for name in lookup.columns):
                 listed = [known[name] for name in lookup.columns]
                 if len(listed) == 1 or prod(map(len, listed)) <= max(MAX_COMBINED, *map(len, listed)):
-                    covers.append([Selection(lookup, listed)])
+                    covers.append([LookupValues(lookup, listed)])
         return known, covers + alternatives
+
+    def _cover_of_branches(self, source: int, term: Either) -> Cover | None:
+        """Return a cover for an OR, or None if one of its branches has none."""
+        covers_by_branch = [self._possible(source, branch)[1] for branch in term.branches]
+        if not all(covers_by_branch):
+            return None
+        return [each for covers in covers_by_branch for each in self._narrowest(source, covers) or ()]
 
     def _allowed(self, kind: type | None, to: range | Column) -> Collection[Any] | None:
         """Return the values for a column of this kind, or None if it may also match others."""
@@ -166,7 +188,8 @@ class _Execution:
         def size(cover: Cover) -> tuple[int, bool]:
             lookup = cover[0].lookup
             rows = self._select(source, lookup.columns[0], cover)
-            return MAX_FOLLOWED + 1 if rows is None else len(rows), lookup.columns not in references
+            count = MAX_FOLLOWED + 1 if rows is None else len(rows)
+            return count, lookup.columns not in references  # among equals, a foreign key comes first
 
         return min(covers, key=size)
 
@@ -174,8 +197,10 @@ class _Execution:
         """Return a column of the covered rows, or None if there are too many."""
         cover = [selection for selection in cover if all(selection.values)]
         parameters = [value for selection in cover for values in selection.values for value in values]
-        if not cover or len(parameters) > 2 * MAX_FOLLOWED:
-            return None if cover else []
+        if not cover:
+            return []
+        if len(parameters) > 2 * MAX_FOLLOWED:
+            return None
         where = " OR ".join(
             " AND ".join(
                 f"{quoted(name)} IN ({', '.join('?' * len(values))})"
@@ -188,7 +213,7 @@ class _Execution:
         rows = [value for (value,) in self._cursor.execute(f"{sql} LIMIT {MAX_FOLLOWED + 1}", parameters)]
         return rows if len(rows) <= MAX_FOLLOWED else None
 
-    def _add(self, found: Found, table_schema: TableSchema, cover: Cover | None) -> None:
+    def _add(self, found: StatementReads, table_schema: TableSchema, cover: Cover | None) -> None:
         name = table_schema.name
         if cover is None:
             found.tables.add(name)

@@ -1,6 +1,6 @@
 """The callbacks that an application sets on the raw connection: an authorizer, a trace callback, a progress handler.
 
-SQLite has one of each for a connection, and would call them for raftlog's own statements too. They are therefore kept
+SQLite has one of each for a connection, and would call them for raftlog's own statements too. They are therefore stored
 here, and called only for the application's statements. Callers hold the connection's lock.
 """
 
@@ -13,7 +13,7 @@ from typing import Any
 
 
 class Callbacks:
-    """It must not refer to the connection. RowSink explains why."""
+    """The callbacks of one connection. They must not refer to it, for the same reason as RowSink (capture/sink.py)."""
 
     def __init__(self) -> None:
         self.depth = 0  # how many blocks of raftlog's own statements are open. The Authorizer counts them
@@ -31,7 +31,9 @@ class Callbacks:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Wrap the call that passes a statement of the application to SQLite."""
-        before, self._running_at, self._traced = self._running_at, self.depth, ""
+        before = self._running_at
+        self._running_at = self.depth
+        self._traced = ""
         try:
             yield
         finally:
@@ -40,8 +42,9 @@ class Callbacks:
     # Called by SQLite
 
     def on_action(self, *action: Any) -> Any:
-        is_asked = self.authorizer is not None and self._running_at == self.depth
-        return self.authorizer(*action) if is_asked else sqlite3.SQLITE_OK  # type: ignore[misc]
+        if self.authorizer is None or self._running_at != self.depth:
+            return sqlite3.SQLITE_OK
+        return self.authorizer(*action)
 
     def on_trace(self, sql: str) -> None:
         """SQLite reports a statement again for each trigger that it fires, including those that capture its rows."""
@@ -50,7 +53,8 @@ class Callbacks:
             self.trace(sql)
 
     def on_progress(self) -> Any:
-        is_the_applications = self.depth in (0, self._running_at)  # its rows are fetched after it has run
+        # SQLite also makes progress while the application fetches rows, which it does at depth 0, outside running().
+        is_the_applications = self.depth in (0, self._running_at)
         return self.progress() if self.progress is not None and is_the_applications else 0
 
     # For the statements that raftlog carries out itself

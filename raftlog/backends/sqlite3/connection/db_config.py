@@ -17,7 +17,7 @@ from typing import Any, Final
 
 _ENABLE_TRIGGER: Final = 1003  # SQLITE_DBCONFIG_ENABLE_TRIGGER
 _DEFENSIVE: Final = 1010  # SQLITE_DBCONFIG_DEFENSIVE
-_NAMES_SHADOWS: Final = (3, 37)  # the first SQLite version that reports a virtual table's shadow tables
+_REPORTS_SHADOW_TABLES: Final = (3, 37)  # the first SQLite version that reports a virtual table's shadow tables
 
 
 def switch_triggers(connection: sqlite3.Connection, *, on: bool) -> None:
@@ -25,9 +25,9 @@ def switch_triggers(connection: sqlite3.Connection, *, on: bool) -> None:
     _configure(connection, _ENABLE_TRIGGER, on=on)
 
 
-def guard_shadows(connection: sqlite3.Connection) -> None:
+def guard_shadow_tables(connection: sqlite3.Connection) -> None:
     """Allow only a virtual table itself to write to the shadow tables that store its content."""
-    if not cannot_replay_virtual():
+    if not why_no_virtual_tables():
         _configure(connection, _DEFENSIVE, on=True)
 
 
@@ -36,10 +36,10 @@ def has_open_transaction(connection: sqlite3.Connection) -> bool:
     return bool(sqlite3.Connection.in_transaction.__get__(connection))
 
 
-def cannot_replay_virtual() -> str:
+def why_no_virtual_tables() -> str:
     """Return the reason why virtual tables are unsupported here, or "" if they are supported."""
-    if sqlite3.sqlite_version_info < _NAMES_SHADOWS:
-        return f"needs SQLite {'.'.join(map(str, _NAMES_SHADOWS))} or newer; this is {sqlite3.sqlite_version}"
+    if sqlite3.sqlite_version_info < _REPORTS_SHADOW_TABLES:
+        return f"needs SQLite {'.'.join(map(str, _REPORTS_SHADOW_TABLES))} or newer; this is {sqlite3.sqlite_version}"
     return "" if can_switch_triggers_off() else "needs Python 3.12 or newer, which can disable triggers"
 
 

@@ -21,17 +21,19 @@ from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
 from raftlog.apply.transactions.write_set import FAST_PATH, FORMAT, Inserts, Value, WriteSet, encode_write_set
 from raftlog.backends.sqlite3.apply.references import has_row
-from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable, affinity
-from raftlog.backends.sqlite3.transaction import Transaction, has_large_values
+from raftlog.backends.sqlite3.autocommit import has_large_values
+from raftlog.backends.sqlite3.schema.columns import affinity, is_integer
+from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
+from raftlog.backends.sqlite3.transaction import Transaction
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
 # ON CONFLICT lets an INSERT skip its row or remove another one. Any other CHECK could raise an arbitrary error.
-_UNCERTAIN: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
+_UNPREDICTABLE: Final = re.compile(r"\b(ON\s+CONFLICT|CHECK)\b", re.IGNORECASE)
 _DIGITS: Final = 15  # decimal digits that a float represents exactly
 
 
-class Uncertain(Exception):
+class Unpredictable(Exception):
     """SQLite may reject the row, or store a different value from the one given."""
 
 
@@ -44,8 +46,8 @@ class PlainInsert(NamedTuple):
     row_count: int
 
 
-def stored(value: Any, affinity: str) -> Value:
-    """Return the value that a column stores when `value` is a parameter of an INSERT. Raises Uncertain."""
+def stored_value(value: Any, affinity: str) -> Value:
+    """Return the value that a column stores when `value` is a parameter of an INSERT. Raises Unpredictable."""
     if type(value) is Decimal:
         value = str(value)  # like Django's sqlite3 adapter
     kind = type(value)
@@ -54,13 +56,13 @@ def stored(value: Any, affinity: str) -> Value:
     if kind is str:
         return value if affinity in ("TEXT", "BLOB") else _as_number(value, affinity)
     if kind is bool or kind is int:
-        if affinity in ("INTEGER", "NUMERIC") and -(2**63) <= value < 2**63:
+        if affinity in ("INTEGER", "NUMERIC") and is_integer(value):
             return int(value)
     elif kind is float and affinity == "REAL" and math.isfinite(value) and str(value) != "-0.0":
         return value  # type: ignore[no-any-return]
     elif kind is memoryview:
         return bytes(value)
-    raise Uncertain
+    raise Unpredictable
 
 
 def _as_number(text: str, affinity: str) -> Value:
@@ -70,11 +72,11 @@ def _as_number(text: str, affinity: str) -> Value:
     except ValueError:
         return text
     if affinity != "NUMERIC" or not re.fullmatch(r"-?\d+(\.\d+)?", text, re.ASCII) or len(text) > _DIGITS:
-        raise Uncertain
+        raise Unpredictable
     return int(number) if number.is_integer() else number
 
 
-class KnownTable(NamedTuple):
+class PredictableTable(NamedTuple):
     """A table in which SQLite stores new rows exactly as given."""
 
     table_schema: SQLiteTable
@@ -93,7 +95,7 @@ class FastInsert:
         self.announced: PlainInsert | None = None  # set by the compiler while it executes the statement
         # The tables at this schema version. A value of None means that the table cannot use the fast path.
         self._version = -1
-        self._tables: dict[str, KnownTable | None] = {}
+        self._tables: dict[str, PredictableTable | None] = {}
 
     def add(self, sql: str, parameters: Sequence[Any]) -> list[int] | None:
         """Add the rows of the announced statement and return their keys, or None if it must run as usual.
@@ -109,20 +111,21 @@ class FastInsert:
         with transaction.internal():
             # Read the index first, so that any schema change that is missed here has a higher index.
             base = transaction.applier.applied_index
-            known, width = self._known(insert.table), len(insert.columns)
-            if known is None:
+            table = self._table(insert.table)
+            if table is None:
                 return None
+            width = len(insert.columns)
             rows = (parameters[start : start + width] for start in range(0, len(parameters), width))
             try:
-                images = [self._image(known, dict(zip(insert.columns, row, strict=True))) for row in rows]
-            except Uncertain:
+                images = [self._image(table, dict(zip(insert.columns, row, strict=True))) for row in rows]
+            except Unpredictable:
                 return None
-        return self._propose(base, known.table_schema, images)
+        return self._propose(base, table.table_schema, images)
 
     def _may_skip_run(self, parameters: Sequence[Any]) -> bool:
         """Return whether the statement may be proposed without running it, and if so prepare the connection."""
         transaction = self._transaction
-        if transaction.cluster.is_requested or not transaction.in_autocommit:
+        if not (transaction.cluster_lock.is_optimistic and transaction.in_autocommit):
             return False
         if has_large_values(parameters) or transaction.connection.must_run_statements:
             return False
@@ -135,45 +138,48 @@ class FastInsert:
     def _propose(self, base: int, table: SQLiteTable, images: list[list[Any]]) -> list[int] | None:
         """Propose the rows as an entry of their own. Returns their keys, or None unless the entry was applied."""
         transaction = self._transaction
-        write_set = WriteSet(FORMAT, base, FAST_PATH, [(table.name, table.digest)], [Inserts(0, images)], [], [])
+        tables = [(table.name, table.digest)]
+        write_set = WriteSet(FORMAT, base, FAST_PATH, tables, [Inserts(0, images)], read_tables=[], read_rows=[])
         body = encode_write_set(write_set)
         if len(body) > min(transaction.max_bytes, FRAGMENT_BYTES):
             return None
         try:
             result = transaction.apply_result_of(write_set, body)
         finally:
-            transaction.cluster.release()  # it has queued for the lock if another transaction held that
+            transaction.cluster_lock.release()  # the entry has queued for it if another transaction held it
         if result.kind is not ApplyStatus.APPLIED:
             return None
         return list(range(result.first_key, result.first_key + len(images)))
 
-    def _image(self, known: KnownTable, row: dict[str, Any]) -> list[Any]:
-        """Return the row as SQLite would store it, without a key. Raises Uncertain."""
-        table_schema, cursor = known.table_schema, self._transaction.cursor
+    def _image(self, table: PredictableTable, row: dict[str, Any]) -> list[Any]:
+        """Return the row as SQLite would store it, without a key. Raises Unpredictable."""
+        table_schema, cursor = table.table_schema, self._transaction.cursor
         positions = table_schema.positions
-        if positions.keys() ^ row.keys() != {table_schema.autoincrement} or None in map(row.get, known.required):
-            raise Uncertain
-        image = list(map(stored, map(row.get, table_schema.columns), known.affinities))
-        for columns in known.unique:
+        lacks_only_key = positions.keys() ^ row.keys() == {table_schema.autoincrement}
+        if not lacks_only_key or None in map(row.get, table.required):
+            raise Unpredictable
+        image = list(map(stored_value, map(row.get, table_schema.columns), table.affinities))
+        for columns in table.unique:
             values = tuple([image[positions[column]] for column in columns])
             if None not in values and has_row(cursor, table_schema.name, columns, values):
-                raise Uncertain
-        for each in table_schema.foreign_keys:
-            values = tuple([image[positions[column]] for column in each.columns])
-            if None not in values and not has_row(cursor, each.parent, each.parent_columns, values):
-                raise Uncertain
+                raise Unpredictable
+        for key in table_schema.foreign_keys:
+            values = tuple([image[positions[column]] for column in key.columns])
+            if None not in values and not has_row(cursor, key.parent, key.parent_columns, values):
+                raise Unpredictable
         return image
 
-    def _known(self, table: str) -> KnownTable | None:
+    def _table(self, table: str) -> PredictableTable | None:
         schema = self._transaction.capture.schema
         schema.refresh()
         if schema.version != self._version:
-            self._version, self._tables = schema.version, {}
+            self._version = schema.version
+            self._tables = {}
         if table not in self._tables:
-            self._tables[table] = self._read(table)
+            self._tables[table] = self._describe(table)
         return self._tables[table]
 
-    def _read(self, table: str) -> KnownTable | None:
+    def _describe(self, table: str) -> PredictableTable | None:
         """Describe the table, or return None if its stored rows or the equality of its values cannot be predicted.
 
         Tables with expressions are excluded too, because an error in an expression would stop apply on every host.
@@ -181,7 +187,7 @@ class FastInsert:
         schema = self._transaction.capture.schema
         table_schema = schema.find(table)
         definition, indexes = schema.definition(table), schema.indexes(table)
-        declared, required = schema.declared_types(table), schema.required(table)
+        declared, required = schema.declared_types(table), schema.not_null_columns(table)
         if (
             table_schema is None
             or not table_schema.autoincrement
@@ -189,10 +195,12 @@ class FastInsert:
             or any(index.is_computed or (index.is_unique and not index.is_plain) for index in indexes)
         ):
             return None
-        if _UNCERTAIN.search(_FIELD_CHECKS.sub("", definition)):
+        if _UNPREDICTABLE.search(_FIELD_CHECKS.sub("", definition)):
             return None
         if declared.keys() != table_schema.positions.keys():  # it has a generated column
             return None
         affinities = [affinity(declared[name]) for name in table_schema.columns]
         required = required - {table_schema.autoincrement}
-        return KnownTable(table_schema, affinities, [index.columns for index in indexes if index.is_unique], required)
+        return PredictableTable(
+            table_schema, affinities, [index.columns for index in indexes if index.is_unique], required
+        )

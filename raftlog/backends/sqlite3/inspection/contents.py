@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
+from raftlog.backends.sqlite3.schema.columns import ORDINARY, key_columns, read_columns
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.backends.sqlite3.virtual_contents import answers
 
 MAX_SHOWN = 20  # maximum number of differences in a message
 
@@ -46,17 +48,15 @@ def read_contents(path: Path | str) -> dict[str, TableContents]:
         schema = Schema(connection)
         found = {name: _read(connection, name) for name in schema.table_names()}
         for name in schema.virtual_tables.modules:
-            found[name] = TableContents(
-                (), {row: row for row in answers(connection.execute, schema.virtual_tables, name)}
-            )
+            rows = read_virtual_table(connection.execute, schema.virtual_tables, name)
+            found[name] = TableContents((), {row: row for row in rows})
         return found
 
 
 def _read(connection: sqlite3.Connection, name: str) -> TableContents:
-    described = connection.execute(f"PRAGMA table_xinfo({quoted(name)})").fetchall()
-    shown = [row for row in described if row[6] == 0]  # neither generated nor hidden
-    columns = tuple(row[1] for row in shown)
-    key = tuple(row[1] for row in sorted(shown, key=lambda row: row[5]) if row[5])
+    stored = [column for column in read_columns(connection, name) if column.hidden == ORDINARY]
+    columns = tuple(column.name for column in stored)
+    key = tuple(column.name for column in key_columns(stored))
     positions = [columns.index(column) for column in key or columns]
     selected = ", ".join(map(quoted, columns))
     rows = connection.execute(f"SELECT {selected} FROM main.{quoted(name)}")
@@ -71,14 +71,19 @@ def differences(left: dict[str, TableContents], right: dict[str, TableContents])
     found: list[Difference] = []
     empty = TableContents((), {})
     for name in sorted(left.keys() | right.keys()):
-        one, other = left.get(name, empty), right.get(name, empty)
-        both = sorted(one.rows.keys() & other.rows.keys(), key=repr)
-        alone = sorted(one.rows.keys() - other.rows.keys(), key=repr)
-        others = sorted(other.rows.keys() - one.rows.keys(), key=repr)
-        for key, another in zip(both + alone, both + others, strict=False):
-            for column, before, after in zip(one.columns, one.rows[key], other.rows[another], strict=False):
-                if before != after or type(before) is not type(after):
-                    found.append(Difference(name, key, column, before, after))
-        found += [Difference(name, key, "", one.rows[key], None) for key in alone[len(others) :]]
-        found += [Difference(name, key, "", None, other.rows[key]) for key in others[len(alone) :]]
+        found += _differences_in_table(name, left.get(name, empty), right.get(name, empty))
     return found
+
+
+def _differences_in_table(name: str, left: TableContents, right: TableContents) -> Iterator[Difference]:
+    on_both = sorted(left.rows.keys() & right.rows.keys(), key=repr)
+    only_left = sorted(left.rows.keys() - right.rows.keys(), key=repr)
+    only_right = sorted(right.rows.keys() - left.rows.keys(), key=repr)
+    for left_key, right_key in zip(on_both + only_left, on_both + only_right, strict=False):
+        for column, one, other in zip(left.columns, left.rows[left_key], right.rows[right_key], strict=False):
+            if one != other or type(one) is not type(other):
+                yield Difference(name, left_key, column, one, other)
+    for key in only_left[len(only_right) :]:
+        yield Difference(name, key, "", left.rows[key], None)
+    for key in only_right[len(only_left) :]:
+        yield Difference(name, key, "", None, right.rows[key])

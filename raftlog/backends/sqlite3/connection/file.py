@@ -27,28 +27,31 @@ class DatabaseFile:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._identity = self._found()
+        self._identity = self._identify()
 
     def is_same(self) -> bool:
-        return not self.path or self._found() == self._identity is not None
+        """Return whether the path still refers to the file that was opened."""
+        if not self.path:
+            return True
+        return self._identity is not None and self._identify() == self._identity
 
     def check(self) -> None:
         """Raise DatabaseReplaced if the file has been replaced or removed."""
         if self.is_same():
             return
-        what = "was removed" if self._found() is None else "was replaced"
+        what = "was removed" if self._identify() is None else "was replaced"
         raise DatabaseReplaced(
             f"the database file {self.path} {what} while it was open, and nothing was written to the old file. The "
             "node will rebuild it from its log or its peers, so try again. Never move or copy the file while it "
             "is in use"
         )
 
-    def _found(self) -> tuple[int, int] | None:
+    def _identify(self) -> tuple[int, int] | None:
         try:
-            found = os.stat(self.path)
+            status = os.stat(self.path)
         except OSError:
             return None
-        return found.st_dev, found.st_ino
+        return status.st_dev, status.st_ino
 
 
 def is_complete(path: str) -> bool:
@@ -56,7 +59,7 @@ def is_complete(path: str) -> bool:
     return os.path.exists(path) and not os.path.exists(path + FILLING)
 
 
-def opened(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]:
+def open_existing(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]:
     """Connect to the existing file at `path`, and identify the file that was opened. Raises sqlite3.Error."""
     for _ in range(ATTEMPTS):
         file = DatabaseFile(path)

@@ -13,46 +13,71 @@ import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from operator import call
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import Any, Final, Literal, Protocol
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.derived import guarded_cursor
-from raftlog.backends.sqlite3.callbacks import Callbacks
-from raftlog.backends.transaction import State
+from raftlog.backends.sqlite3.connection.callbacks import Callbacks
+from raftlog.backends.sqlite3.connection.db_config import guard_shadow_tables
+from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
+from raftlog.backends.sqlite3.sql.authorizer import Authorizer
+from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.exceptions.database import NotReplicable
-
-if TYPE_CHECKING:
-    from raftlog.backends.sqlite3.interceptor import StatementInterceptor
-    from raftlog.backends.sqlite3.transaction import Transaction
 
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 # The options of setconfig() that change nothing that another host must repeat, or that are replicated with a statement.
-_FREE_OPTIONS: Final = (
-    *("DQS_DDL", "DQS_DML", "ENABLE_FTS3_TOKENIZER", "ENABLE_LOAD_EXTENSION", "ENABLE_QPSG", "ENABLE_VIEW"),
-    *("LEGACY_ALTER_TABLE", "NO_CKPT_ON_CLOSE", "TRIGGER_EQP", "TRUSTED_SCHEMA"),
+_ALLOWED_OPTIONS: Final = (
+    "DQS_DDL",
+    "DQS_DML",
+    "ENABLE_FTS3_TOKENIZER",
+    "ENABLE_LOAD_EXTENSION",
+    "ENABLE_QPSG",
+    "ENABLE_VIEW",
+    "LEGACY_ALTER_TABLE",
+    "NO_CKPT_ON_CLOSE",
+    "TRIGGER_EQP",
+    "TRUSTED_SCHEMA",
 )
 # The attributes that SQLite and the sqlite3 module use, which Connection hides behind the application's view of them.
 _INHERITED: Final[Any] = vars(sqlite3.Connection)
 
 
+class Interceptor(Protocol):
+    """Handles what a connection and its cursors are asked to do. interceptor.py implements and documents this."""
+
+    alias: str
+
+    def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None: ...
+
+    def executemany(self, cursor: GuardedCursor, sql: str, parameter_sets: list[Any]) -> None: ...
+
+    def reading_directly(self) -> contextlib.AbstractContextManager[None]: ...
+
+    def commit(self) -> None: ...
+
+    def rollback(self) -> None: ...
+
+    def close(self) -> None: ...
+
+
 class GuardedCursor(sqlite3.Cursor):
     """A cursor whose statements go through the StatementInterceptor, which calls clear() before each one.
 
-    Callers of run(), read_ahead() and lose() hold the connection's lock. The fetch methods take it themselves.
+    Callers of run(), read_ahead() and fail_fetches() hold the connection's lock. The fetch methods take it themselves.
     """
 
     connection: Connection
     # The remaining rows of a result that was read ahead, or None if they are still in SQLite.
     _rows: Iterator[Any] | None = None
-    # The error that lose() recorded, if the rest of the result cannot be fetched.
-    _loss: Exception | None = None
+    # The error that fail_fetches() recorded, if the rest of the result cannot be fetched.
+    _fetch_error: Exception | None = None
     # The number of rows that raftlog has changed for the statement, or None if this cursor ran it.
-    _changed: int | None = None
+    _rowcount: int | None = None
 
     @property
     def rowcount(self) -> int:
-        return super().rowcount if self._changed is None else self._changed
+        return super().rowcount if self._rowcount is None else self._rowcount
 
     def execute(self, sql: str, parameters: Any = ()) -> GuardedCursor:
         self.connection.interceptor.execute(self, sql, parameters)
@@ -85,41 +110,45 @@ class GuardedCursor(sqlite3.Cursor):
         else:
             super().execute(sql, parameters)
 
-    def run_many(self, sql: str, runs: Iterable[Any]) -> None:
+    def run_many(self, sql: str, parameter_sets: Iterable[Any]) -> None:
         with self.connection.callbacks.running():
-            super().executemany(sql, runs)
+            super().executemany(sql, parameter_sets)
 
     def clear(self) -> None:
         """Forget the previous statement's result."""
-        self._rows = self._loss = self._changed = None
+        self._rows = None
+        self._fetch_error = None
+        self._rowcount = None
 
-    def inserted(self, keys: list[int]) -> None:
+    def set_inserted_keys(self, keys: list[int]) -> None:
         """Provide the result of an INSERT that took the fast path."""
-        self._rows, self._changed = zip(keys), len(keys)
+        self._rows = iter([(key,) for key in keys])
+        self._rowcount = len(keys)
 
-    def replayed(self, count: int) -> None:
+    def set_replayed_count(self, count: int) -> None:
         """Provide the result of a statement that this cursor did not run."""
-        super().execute("PRAGMA raftlog_replayed")  # it does nothing, but the cursor reads lastrowid
-        self._rows, self._changed = iter(()), count
+        super().execute("PRAGMA raftlog_replayed")  # an unknown PRAGMA does nothing, but updates lastrowid
+        self._rows = iter(())
+        self._rowcount = count
 
     def read_ahead(self) -> None:
         """Fetch the rest of the result, so that its statement no longer pins a snapshot."""
-        if self._rows is None and self._loss is None:
+        if self._rows is None and self._fetch_error is None:
             with contextlib.suppress(sqlite3.ProgrammingError):  # the cursor is closed, and pins nothing
                 self._rows = iter(self._with_text_factory(super().fetchall))
 
-    def lose(self, loss: Exception) -> None:
-        """Make further fetches raise `loss`, so that an interrupted result is not mistaken for a complete one."""
+    def fail_fetches(self, error: Exception) -> None:
+        """Make further fetches raise `error`, so that an interrupted result is not mistaken for a complete one."""
         if self._rows is None:
-            with contextlib.suppress(Exception):  # the same error. An interrupt also ends the statement
+            with contextlib.suppress(Exception):  # this ends the statement, by raising the same error again
                 super().fetchone()
-            self._loss = loss
+            self._fetch_error = error
 
     def _fetch(self, from_sqlite: Callable[..., Any], from_rows: Callable[..., Any], *arguments: Any) -> Any:
         if self._rows is None:
-            with self.connection.transaction.lock:
-                if self._loss is not None:
-                    raise self._loss
+            with self.connection.lock:
+                if self._fetch_error is not None:
+                    raise self._fetch_error
                 if self._rows is None:  # the watchdog may have read ahead while this thread waited for the lock
                     return self._with_text_factory(from_sqlite, *arguments)
         return from_rows(self._rows, *arguments)
@@ -136,7 +165,7 @@ class GuardedCursor(sqlite3.Cursor):
             _INHERITED["text_factory"].__set__(connection, str)
 
     def close(self) -> None:
-        with self.connection.transaction.lock:
+        with self.connection.lock:
             super().close()
 
     def fetchone(self) -> Any:
@@ -165,59 +194,88 @@ class Cursor(SQLiteCursorWrapper, GuardedCursor):  # type: ignore[misc]  # Guard
         return str(super().convert_query(query, param_names=param_names))
 
 
-def _until_closed(name: str) -> Callable[..., Any]:
-    """Wrap an inherited method whose effect cannot be undone, so that the connection is not reused."""
+def _function_creator(method_name: str) -> Callable[..., Any]:
+    """Wrap create_function() or a similar method. Its effect cannot be undone, so the connection is not reused."""
 
     def method(self: Connection, /, *arguments: Any, **keywords: Any) -> Any:
-        subject = arguments[0] if arguments else keywords.get("name")
-        if name.startswith("create_") and str(subject).lower().startswith("raftlog_"):
-            raise NotReplicable(f"{name}() cannot use the name {subject}, because raftlog_ is reserved; choose another")
-        with self.transaction.lock:
-            self.transaction.has_own_settings = True
-            if name.startswith("create_"):
-                self.function_names.add(str(subject).lower())
-            elif subject:  # SQL can load one, once that is enabled
-                self.has_extensions = True
-            return getattr(sqlite3.Connection, name)(self, *arguments, **keywords)
+        name = str(arguments[0] if arguments else keywords.get("name"))
+        if name.lower().startswith("raftlog_"):
+            raise NotReplicable(
+                f"{method_name}() cannot use the name {name}, because raftlog_ is reserved; choose another"
+            )
+        with self.lock:
+            self.has_own_settings = True
+            self.function_names.add(name.lower())
+            return getattr(sqlite3.Connection, method_name)(self, *arguments, **keywords)
 
     return method
+
+
+def _extension_loader(method_name: str) -> Callable[..., Any]:
+    """Wrap load_extension(), or enable_load_extension(), after which any SQL can load one."""
+
+    def method(self: Connection, /, *arguments: Any, **keywords: Any) -> Any:
+        with self.lock:
+            self.has_own_settings = True
+            if arguments and arguments[0]:
+                self.has_extensions = True
+            return getattr(sqlite3.Connection, method_name)(self, *arguments, **keywords)
+
+    return method
+
+
+def _alive(references: Iterable[weakref.ref[Any]]) -> Iterator[Any]:
+    return filter(None, map(call, references))
 
 
 class Connection(sqlite3.Connection):
     """The raw connection. Its shortcut methods also use guarded cursors."""
 
-    # DatabaseWrapper sets both right after opening the connection. ApplyPort replaces the interceptor.
-    interceptor: StatementInterceptor
-    transaction: Transaction
+    # attach() sets both. ApplyPort replaces the interceptor.
+    interceptor: Interceptor
+    transaction: BaseTransaction
     text_factory: Any = str  # see GuardedCursor._with_text_factory()
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         if hasattr(self, "transaction"):
             raise NotReplicable("an open connection cannot be initialized again; use Django's connection.close()")
+        self.lock = ConnectionLock()
         self.callbacks = Callbacks()
+        self.authorizer = Authorizer(self.lock, self.callbacks)
+        # Whether the application may have set a PRAGMA, a function or the like since DatabaseWrapper.connect().
+        self.has_own_settings = True
         # The application's own functions, in lower case, and whether an extension may have added others.
         self.function_names: set[str] = set()
         self.has_extensions = False
         self.counted_changes = 0  # see total_changes. The interceptor adds to it
         self._isolation_level: str | None = None
-        self._has_limits = self._is_closed = False
+        self._has_limits = False  # whether setlimit() has been called
+        self._is_closed = False
         self._blobs: weakref.WeakSet[sqlite3.Blob] | None = None
         # raftlog's own cursors and the application's. Unlike a WeakSet, these sets can be copied from any thread.
-        self._own: set[weakref.ref[Any]] = set()
-        self._given: set[weakref.ref[Any]] = set()
+        self._internal_cursors: set[weakref.ref[Any]] = set()
+        self._application_cursors: set[weakref.ref[Any]] = set()
         super().__init__(*arguments, **keywords)
+
+    def attach(self, transaction: BaseTransaction, interceptor: Interceptor) -> None:
+        """From now on, send statements through `interceptor`, and refuse the writes of any other cursor."""
+        self.transaction = transaction
+        self.interceptor = interceptor
+        super().set_authorizer(self.authorizer)
+        guard_shadow_tables(self)
 
     def cursor(self, factory: Any = GuardedCursor) -> Any:
         # The application may have a cursor class of its own. Only raftlog's statements bypass the interceptor.
-        if factory is not sqlite3.Cursor and isinstance(factory, type) and factory.__module__[:8] != "raftlog.":
+        is_subclass = isinstance(factory, type) and factory is not sqlite3.Cursor
+        if is_subclass and not factory.__module__.startswith("raftlog."):
             factory = guarded_cursor(factory, lambda own: GuardedCursor)
         cursor = super().cursor(factory)
-        cursors = self._given if isinstance(cursor, GuardedCursor) else self._own
+        cursors = self._application_cursors if isinstance(cursor, GuardedCursor) else self._internal_cursors
         cursors.add(weakref.ref(cursor, cursors.discard))
         return cursor
 
-    def given_cursors(self) -> Iterator[GuardedCursor]:
-        return filter(None, map(call, self._given.copy()))
+    def application_cursors(self) -> Iterator[GuardedCursor]:
+        return _alive(self._application_cursors.copy())
 
     # The sqlite3 module's versions of these methods create their cursor in C, without calling cursor() above.
     def execute(self, sql: str, parameters: Any = ()) -> Any:
@@ -235,6 +293,7 @@ class Connection(sqlite3.Connection):
             self.interceptor.rollback()
 
     def _may_end(self, word: str) -> bool:
+        """Return False if the application's authorizer ignores this COMMIT or ROLLBACK."""
         return self.transaction.state is State.IDLE or self.callbacks.announce(word, sqlite3.SQLITE_TRANSACTION, word)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> Literal[False]:
@@ -277,36 +336,39 @@ class Connection(sqlite3.Connection):
             raise TypeError("isolation_level must be str or None")
         elif level.upper() not in _ISOLATION_LEVELS:
             raise ValueError("isolation_level string must be '', 'DEFERRED', 'IMMEDIATE', or 'EXCLUSIVE'")
-        self._isolation_level, self.transaction.manual = level and level.upper(), level is not None
+        self._isolation_level = None if level is None else level.upper()
+        self.transaction.manual = level is not None
 
     # Callbacks and settings
 
     def set_authorizer(self, authorizer_callback: Callable[..., Any] | None) -> None:
-        with self.transaction.lock:
-            super().set_authorizer(self.transaction.authorizer)  # SQLite then prepares each statement again
+        with self.lock:
+            super().set_authorizer(self.authorizer)  # this makes SQLite prepare each statement again
             self.callbacks.authorizer = authorizer_callback
 
     def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
-        with self.transaction.lock:
+        with self.lock:
             super().set_trace_callback(None if trace_callback is None else self.callbacks.on_trace)
             self.callbacks.trace = trace_callback
 
     def set_progress_handler(self, progress_handler: Callable[[], Any] | None, n: int) -> None:
-        with self.transaction.lock:
+        with self.lock:
             super().set_progress_handler(None if progress_handler is None else self.callbacks.on_progress, n)
-            self.callbacks.progress, self.callbacks.progress_steps = progress_handler, n
+            self.callbacks.progress = progress_handler
+            self.callbacks.progress_steps = n
 
-    create_aggregate = _until_closed("create_aggregate")
-    create_collation = _until_closed("create_collation")
-    create_function = _until_closed("create_function")
-    create_window_function = _until_closed("create_window_function")
+    create_aggregate = _function_creator("create_aggregate")
+    create_collation = _function_creator("create_collation")
+    create_function = _function_creator("create_function")
+    create_window_function = _function_creator("create_window_function")
     if hasattr(sqlite3.Connection, "load_extension"):  # it depends on how Python was built
-        enable_load_extension = _until_closed("enable_load_extension")
-        load_extension = _until_closed("load_extension")
+        enable_load_extension = _extension_loader("enable_load_extension")
+        load_extension = _extension_loader("load_extension")
 
     def setlimit(self, category: int, limit: int, /) -> int:
-        with self.transaction.lock:
-            self.transaction.has_own_settings = self._has_limits = True
+        with self.lock:
+            self.has_own_settings = True
+            self._has_limits = True
             return super().setlimit(category, limit)
 
     @property
@@ -317,14 +379,14 @@ class Connection(sqlite3.Connection):
     if sys.version_info >= (3, 12):
 
         def setconfig(self, op: int, enable: bool = True, /) -> None:
-            is_free = any(op == getattr(sqlite3, f"SQLITE_DBCONFIG_{name}", None) for name in _FREE_OPTIONS)
-            with self.transaction.lock:
-                if self.getconfig(op) != bool(enable) and not is_free:
+            is_allowed = any(op == getattr(sqlite3, f"SQLITE_DBCONFIG_{name}", None) for name in _ALLOWED_OPTIONS)
+            with self.lock:
+                if self.getconfig(op) != bool(enable) and not is_allowed:
                     raise NotReplicable(
                         f"setconfig() cannot change option {op}, because replication depends on it. Remove the call, "
                         "or use PRAGMA foreign_keys to switch foreign keys"
                     )
-                self.transaction.has_own_settings = True
+                self.has_own_settings = True
                 super().setconfig(op, enable)
 
         @property
@@ -358,9 +420,10 @@ class Connection(sqlite3.Connection):
         if not readonly:
             raise NotReplicable("raftlog cannot capture writes through blobopen(); use readonly=True")
         with self.interceptor.reading_directly():
-            self.transaction.has_own_settings = True  # only closing the connection closes its blobs
+            self.has_own_settings = True  # only closing the connection closes its blobs
             self._blobs = self._blobs or weakref.WeakSet()
-            self._blobs.add(blob := super().blobopen(*arguments, readonly=True, **keywords))
+            blob = super().blobopen(*arguments, readonly=True, **keywords)
+            self._blobs.add(blob)
             return blob
 
     def refuse_open_blob(self) -> None:
@@ -378,24 +441,26 @@ class Connection(sqlite3.Connection):
         """Close the application's cursors and undo its settings, so that idle_pool.py can reuse the connection."""
         for cursor in self.given_cursors():
             cursor.close()
-        self.row_factory, self.text_factory = None, str
-        self.isolation_level, self.counted_changes = None, 0
+        self.row_factory = None
+        self.text_factory = str
+        self.isolation_level = None
+        self.counted_changes = 0
         if self.callbacks.authorizer is not None:
             self.set_authorizer(None)
         self.set_progress_handler(None, 0)
         self.set_trace_callback(None)
 
     def close(self) -> None:
-        with self.transaction.lock:
+        with self.lock:
             if not self._is_closed:
-                self.transaction.has_own_settings = True
-                self.transaction.rollback()
-                self.transaction.close()
+                self.has_own_settings = True
+                self.interceptor.close()
 
     def close_files(self) -> None:
         """Close all cursors first, because SQLite keeps a connection's files open until its last statement ends."""
-        for cursor in filter(None, map(call, self._own | self._given)):
+        for cursor in _alive(self._internal_cursors | self._application_cursors):
             sqlite3.Cursor.close(cursor)  # without the lock, whose holder does not exist in a forked child
-        self._own, self._given = set(), set()
+        self._internal_cursors = set()
+        self._application_cursors = set()
         self._is_closed = True
         super().close()

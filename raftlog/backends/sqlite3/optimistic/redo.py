@@ -9,12 +9,13 @@ from typing import Any
 from raftlog.apply.transactions.step_builder import columns_to_set
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
-from raftlog.backends.sqlite3.apply.entry import constraints_as_conflicts, set_counter, sums
+from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
+from raftlog.backends.sqlite3.apply.counters import set_counter
 from raftlog.backends.sqlite3.capture.changes import Changes
-from raftlog.backends.sqlite3.capture.triggers import changed_rows
-from raftlog.backends.sqlite3.db_config import switch_triggers
+from raftlog.backends.sqlite3.capture.sink import changed_rows
+from raftlog.backends.sqlite3.connection.db_config import switch_triggers
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.backends.sqlite3.schema.virtual_tables import Copies
+from raftlog.backends.sqlite3.schema.virtual_tables import TriggerCopies
 from raftlog.exceptions.database import UniqueConflict
 
 
@@ -29,13 +30,14 @@ def redo(
 
     The changes include the effects of the project's triggers, so only the trigger copies for virtual tables fire.
     """
-    has_triggers, copies = schema.has_triggers(), Copies(cursor)
+    has_triggers = schema.has_triggers()
+    copies = TriggerCopies(cursor)
     if has_triggers:
         switch_triggers(cursor.connection, on=False)
     try:
         start = 0
         for name, stop in [*savepoints, (None, len(changes))]:
-            copies.make(schema.virtual_tables)
+            copies.create(schema.virtual_tables)
             for change in changes.between(start, stop):
                 if isinstance(change, tuple):
                     _write_row(cursor, change, table_schemas)
@@ -74,5 +76,5 @@ def _run_step(cursor: sqlite3.Cursor, step: Captured, schema: Schema) -> None:
         assert isinstance(step, Addition), "a schema change was paused: this is a bug in raftlog"
         table = schema.table(step.table)
         with constraints_as_conflicts(step):
-            for old, changed, values in sums(cursor, table, step):
+            for old, changed, values in evaluate_addition(cursor, table, step):
                 cursor.execute(table.update_by_key(changed), [*values, *table.key_of(old)])

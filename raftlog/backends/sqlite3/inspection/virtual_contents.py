@@ -17,27 +17,32 @@ _VOCABULARIES: Final = {"fts5": ("fts5vocab", ", 'instance'"), "fts4": ("fts4aux
 _VOCABULARY: Final = "raftlog_vocabulary"
 
 
-def keeps_content(virtual_tables: VirtualTables, name: str) -> bool:
+def has_own_content(virtual_tables: VirtualTables, name: str) -> bool:
     """Return whether the table stores content of its own, rather than only presenting that of other tables."""
     return any(shadow.startswith(f"{name}_") for shadow in virtual_tables.shadows)
 
 
-def is_whole(run: Callable[[str], Any], virtual_tables: VirtualTables, name: str) -> bool:
+def passes_integrity_check(run: Callable[[str], Any], virtual_tables: VirtualTables, name: str) -> bool:
     """Run the module's integrity check. Before SQLite 3.44, only an R*Tree can be checked without writing."""
     if virtual_tables.modules[name].startswith("rtree"):
-        return bool(run(f"SELECT rtreecheck('main', '{name.replace(chr(39), chr(39) * 2)}')").fetchone() == ("ok",))
-    found = run(f"PRAGMA main.integrity_check({quoted(name)})").fetchall() if sqlite_version_info >= (3, 44) else []
-    return found in ([], [("ok",)])
+        escaped = name.replace("'", "''")
+        return bool(run(f"SELECT rtreecheck('main', '{escaped}')").fetchone() == ("ok",))
+    if sqlite_version_info < (3, 44):
+        return True
+    return run(f"PRAGMA main.integrity_check({quoted(name)})").fetchall() in ([], [("ok",)])
 
 
-def answers(run: Callable[[str], Iterable[Any]], virtual_tables: VirtualTables, name: str) -> Iterator[tuple[Any, ...]]:
+def read_virtual_table(
+    run: Callable[[str], Iterable[Any]], virtual_tables: VirtualTables, name: str
+) -> Iterator[tuple[Any, ...]]:
     """Yield all rows of a virtual table and all terms in its index. `run` executes a statement and returns its rows."""
-    if not keeps_content(virtual_tables, name):
+    if not has_own_content(virtual_tables, name):
         return
-    vocabulary, more = _VOCABULARIES.get(virtual_tables.modules[name], ("", ""))
-    yield from run(f"SELECT {'rowid, ' if vocabulary else ''}* FROM main.{quoted(name)}")
+    vocabulary, arguments = _VOCABULARIES.get(virtual_tables.modules[name], ("", ""))
+    columns = "rowid, *" if vocabulary else "*"
+    yield from run(f"SELECT {columns} FROM main.{quoted(name)}")
     if vocabulary:
-        run(f"CREATE VIRTUAL TABLE temp.{_VOCABULARY} USING {vocabulary}(main, {quoted(name)}{more})")
+        run(f"CREATE VIRTUAL TABLE temp.{_VOCABULARY} USING {vocabulary}(main, {quoted(name)}{arguments})")
         try:
             yield from run(f"SELECT * FROM temp.{_VOCABULARY}")
         finally:

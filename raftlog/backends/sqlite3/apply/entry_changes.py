@@ -1,0 +1,200 @@
+"""What one entry has changed, and what follows from that: new versions, fingerprints and records in the change feed.
+
+Later entries are certified against the versions (rules: certification, fingerprints).
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from raftlog.apply.metadata.changes import ChangeCollector, Group
+from raftlog.apply.metadata.running_hash import encode_differences
+from raftlog.apply.transactions.altered import adopt
+from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.apply.transactions.row_ids import ids_of
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, BaseVersions, TableVersions, WrittenValues
+from raftlog.apply.transactions.write_set import (
+    INSERT,
+    UPDATE,
+    Altered,
+    Captured,
+    Checksum,
+    Fragment,
+    SequenceSet,
+    Statement,
+    Statistics,
+    VirtualWrite,
+    WriteSet,
+)
+from raftlog.backends.sqlite3.apply.counters import counter_of, set_counter
+from raftlog.backends.sqlite3.apply.table_rows import TableRows
+from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+
+_Unversioned = Checksum | Statistics | Fragment  # these steps change nothing that certification looks at
+
+
+class EntryChanges:
+    """Collects the changes of the entry at `index` while its steps run, and then records them."""
+
+    def __init__(self, index: int, write_set: WriteSet, versions: BaseVersions) -> None:
+        self._index = index
+        self._write_set = write_set
+        self._versions = versions
+        self.feed = ChangeCollector()
+        self.indexed_values = WrittenValues()
+        # For each table, the change in its fingerprint and the keys of the rows written.
+        self._differences: dict[str, int] = {}
+        self._keys: dict[str, set[tuple[Any, ...]]] = {}
+        # Tables in which more rows were written than `_keys` holds, so that all their rows count as changed.
+        self._whole_tables: set[str] = set()
+        # Tables whose auto-increment counter the entry has lowered, and those whose counter it may have raised.
+        self.lowered_counters: set[str] = set()
+        self.raised_counters: set[str] = set()
+        # Altered table -> its fingerprint, which record_schema() computes from all rows.
+        self._new_fingerprints: dict[str, bytes] = {}
+        # Altered tables whose rows still differ from the origin's after record_schema().
+        self.unlike_origin: list[str] = []
+
+    # While the steps run
+
+    def written_keys(self, table: str) -> set[tuple[Any, ...]]:
+        """Return the set to which a step adds the keys of the rows that it writes."""
+        return self._keys.setdefault(table, set())
+
+    def add_difference(self, table: str, difference: int) -> None:
+        """Record a change of the table's fingerprint. Even with 0, the table gets a new version."""
+        self._differences[table] = self._differences.get(table, 0) + difference
+
+    def add_virtual_write(self, table: str) -> None:
+        """Record that a virtual table has changed, so that transactions that read it conflict."""
+        self.written_keys(table)
+        self.add_difference(table, 0)
+
+    def add_replay(self, table: str, row_count: int) -> None:
+        """Record a large statement, whose rows are unknown. The table's fingerprint is computed later."""
+        self._add_whole_table(table)
+        self._differences[table] = 0
+        self._versions.leave_unhashed(table, self._index)
+        self.feed.add_table(table, row_count)
+
+    def bound_memory(self) -> None:
+        for table in [table for table, keys in self._keys.items() if len(keys) > MAX_VERSIONED_ROWS]:
+            self._add_whole_table(table)
+
+    def _add_whole_table(self, table: str) -> None:
+        self._whole_tables.add(table)
+        self._keys[table] = set()
+        self.add_difference(table, 0)
+
+    # The changes of a command, which are captured instead
+
+    def add_captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
+        """Add a command's changes. Returns whether it may also have changed the schema."""
+        has_statements = False
+        for change in changes:
+            if isinstance(change, (Statement, SequenceSet)):
+                has_statements = True
+            elif isinstance(change, VirtualWrite):
+                self.add_virtual_write(change.table)
+            elif isinstance(change, tuple):
+                operation, number, values = change
+                self._add_captured_row(table_schemas[number], operation, values)
+        return has_statements
+
+    def _add_captured_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
+        name = table_schema.name
+        self.feed.captured(table_schema, operation, values)
+        if operation == UPDATE:
+            width = len(table_schema.columns)
+            images = [values[:width], values[width:]]
+            difference = row_number(images[1]) - row_number(images[0])
+        elif operation == INSERT:
+            images = [values]
+            difference = row_number(values)
+            self.raised_counters.add(name)
+        else:
+            images = [values]
+            difference = -row_number(values)
+        self.written_keys(name).update(map(table_schema.key_of, images))
+        self.indexed_values.add(table_schema, images)
+        self.add_difference(name, difference)
+
+    # After the last step
+
+    def record(self) -> None:
+        """Update the versions of the tables and rows that the entry has written."""
+        self._record_counters()
+        for name, difference in self._differences.items():
+            all_rows = name in self._whole_tables or len(self._keys[name]) > MAX_VERSIONED_ROWS
+            self._versions.fold(name, self._index, difference, all_rows=all_rows)
+        if self._keys or not all(isinstance(step, _Unversioned) for step in self._write_set.steps):
+            self._record_rows()
+
+    def _record_counters(self) -> None:
+        """Record where each table's newest keys came from, for check_keys_in_order()."""
+        versions = self._versions
+        for name in self.lowered_counters:  # a new schema version restarts the leader's sequence
+            versions.set_table(name, versions.table(name)._replace(schema_changed=self._index))
+        terms = {allocated.table: allocated.term for allocated in self._write_set.allocated}
+        for name in sorted(self.raised_counters):
+            current, term = versions.table(name), terms.get(name, 0)
+            if current.key_term != term:
+                last_change = max(current.changed, current.schema_changed)
+                versions.set_table(name, current._replace(key_term=term, other_keys=last_change))
+
+    def _record_rows(self) -> None:
+        ids_by_table = self.indexed_values.ids
+        for name, keys in self._keys.items():
+            if len(keys) <= MAX_VERSIONED_ROWS or name not in self._differences:
+                ids_by_table.setdefault(name, set()).update(ids_of(keys))
+        for name, ids in ids_by_table.items():
+            self._versions.set_rows(name, ids, self._index)
+        self._versions.open().last_data = self._index
+
+    def record_schema(self, cursor: sqlite3.Cursor, schema: Schema, rows: TableRows, counters: dict[str, int]) -> None:
+        """Update the versions of each table that the entry's statements altered, and give it the origin's rows.
+
+        `counters` are the auto-increment counters from before the statements. A rebuilt table gets its counter back,
+        which SQLite has reset to the highest key in use.
+        """
+        schema.forget()
+        existing = set(schema.table_names())
+        altered: dict[str, Altered | None] = {each.table: each for each in self._write_set.altered}
+        if not self._write_set.is_schema:  # the statements of a command may have altered any table
+            altered = dict.fromkeys(existing)
+        removed = self._differences.keys() - existing  # the entry wrote to these, and then renamed or dropped them
+        index = self._index
+        for name in sorted(altered.keys() | removed):
+            table_schema, on_origin = rows.table_schema_of(name), altered.get(name)
+            fingerprint, unhashed = EMPTY, 0
+            if table_schema is not None:
+                fingerprint, unhashed = self._adopt_rows(rows, name, table_schema, on_origin)
+                if name in counters and table_schema.autoincrement and counter_of(cursor, name) < counters[name]:
+                    set_counter(cursor, name, counters[name])
+            if on_origin is not None and on_origin.sum not in (None, fingerprint):
+                self.unlike_origin.append(name)
+            self._new_fingerprints[name] = fingerprint
+            self._versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
+        self._versions.open().last_schema = index
+
+    def _adopt_rows(
+        self, rows: TableRows, name: str, table_schema: SQLiteTable, on_origin: Altered | None
+    ) -> tuple[bytes, int]:
+        """Give a table the rows that the entry has for it. Returns its TableVersions.fingerprint and `unhashed`."""
+        if on_origin is None:
+            return sum_of(rows.images(table_schema)), 0
+        if on_origin.sum is not None:
+            return adopt(rows, on_origin), 0
+        if on_origin.is_unchanged:
+            current = self._versions.table(name)
+            return current.fingerprint, current.unhashed
+        return EMPTY, self._index
+
+    def finish(self) -> tuple[bytes, list[Group]]:
+        """Complete an accepted entry and return its effects (see TransactionPort.take_effects())."""
+        self._versions.end_entry(self._index)
+        differences = {name: as_sum(difference) for name, difference in self._differences.items()}
+        return encode_differences(differences | self._new_fingerprints), self.feed.finish(self._new_fingerprints)

@@ -1,0 +1,150 @@
+"""The SQL functions through which the capture triggers (triggers.py) pass each changed row to Python."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from django.db.utils import OperationalError
+
+from raftlog.apply.transactions.table_schema import ForeignKey
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured
+from raftlog.backends.sqlite3.capture.changes import Changes
+from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
+from raftlog.exceptions.database import NotReplicable
+
+
+class ManyRows(Exception):
+    """Stops a statement that has reached RowSink.rows_left."""
+
+
+class RowSink:
+    """Receives rows from the triggers, with the connection's lock held.
+
+    It must not refer to the connection. SQLite keeps the functions, and therefore this object, alive for as long as the
+    connection. Python's garbage collector cannot see that reference, so it would never free the cycle.
+    """
+
+    def __init__(self) -> None:
+        self.rows_left = -1  # until the running statement is stopped, or negative for no limit. The Writer sets it
+        # Whether changed rows are ignored, because raftlog itself or a replayed statement is changing them. If neither
+        # this nor `enabled` is set, a changed row is an error.
+        self.muted = False
+        # Trigger number -> its table. Capture and Pausing maintain it.
+        self.table_schemas: dict[int, SQLiteTable] = {}
+        self.clear()
+
+    def clear(self, *, enabled: bool = False) -> None:
+        self.changes = Changes()  # in order, without those that were undone
+        self.statements: list[int] = []  # the positions of the schema statements in `changes`
+        # Whether changed rows are recorded, which is the case while a transaction is writing.
+        self.enabled = enabled
+        # An error raised inside a trigger. SQLite replaces it with its own, so Writer.fail() re-raises it.
+        self.error: Exception | None = None
+        # The values of a wide row received so far (see on_part()).
+        self._parts: tuple[Any, ...] = ()
+        # Trigger number -> the rows that the next written row would replace.
+        self._conflicting: dict[int, list[tuple[Any, ...]]] = {}
+        # Trigger number -> the watched columns that the next update sets.
+        self._assigned: dict[int, set[int]] = {}
+        # Trigger number -> position in a change's values -> a number -> the value that SQLite may convert to it.
+        self._preserved: dict[int, dict[int, dict[Any, Any]]] = {}
+        # References that a replayed statement has left dangling, at least for a moment.
+        self.references_to_check: set[tuple[ForeignKey, tuple[Any, ...]]] = set()
+
+    def on_row(self, operation: int, table: int, *values: Any) -> None:
+        """Called after each row has changed. For an update, `values` are the old image followed by the new one."""
+        if not self.enabled:
+            self._reject_unless_muted(table)
+            return
+        if self._parts:
+            values = self._parts + values
+            self._parts = ()
+        if table in self._preserved:
+            values = self._restore(self._preserved[table], values)
+        if operation == UPDATE and table in self._assigned:
+            values = Assigned(values)
+            values.columns = self._assigned.pop(table)
+        try:
+            if not self.rows_left:
+                raise ManyRows
+            self.rows_left -= 1
+            if self._conflicting and operation != DELETE:
+                for replaced in self._conflicting.pop(table, ()):
+                    self.changes.append((DELETE, table, replaced))
+            self.changes.append((operation, table, values))
+        except (ManyRows, OperationalError) as error:
+            self.error = error
+            raise
+
+    def on_part(self, *values: Any) -> None:
+        """Receive the leading values of a row that has too many for one call."""
+        self._parts += values
+
+    def on_preserve(self, table: int, position: int, number: Any, value: Any) -> None:
+        """Called before a row changes, with a value that SQLite may convert to `number` (converted.py)."""
+        if self.enabled:
+            self._preserved.setdefault(table, {}).setdefault(position, {})[number] = value
+
+    @staticmethod
+    def _restore(preserved: dict[int, dict[Any, Any]], values: tuple[Any, ...]) -> tuple[Any, ...]:
+        return tuple(preserved.get(position, {}).pop(value, value) for position, value in enumerate(values))
+
+    def on_sets(self, table: int, position: int) -> None:
+        """Called before an update sets a column that a trigger for a virtual table watches."""
+        if self.enabled:
+            self._assigned.setdefault(table, set()).add(position)
+
+    def on_writing(self, table: int) -> None:
+        """Called before each row is written. Any pending matches belong to a skipped row, which replaced nothing."""
+        self._conflicting.pop(table, None)
+
+    def on_conflicting(self, table: int, *values: Any) -> None:
+        """Receive a row that has a unique value of the one that is about to be written (replaced.py)."""
+        self._conflicting.setdefault(table, []).append(self._parts + values)
+        self._parts = ()
+
+    def _reject_unless_muted(self, table: int) -> None:
+        self._parts = ()
+        if not self.muted:
+            name = self.table_schemas[table].name
+            self.error = NotReplicable(
+                f"a row of {name} was changed outside a replicated transaction; use Django's cursor"
+            )
+            raise self.error
+
+    @contextmanager
+    def muting(self) -> Iterator[None]:
+        """Ignore changed rows within this block."""
+        was_enabled = self.enabled
+        self.enabled = False
+        self.muted = True
+        try:
+            yield
+        finally:
+            self.enabled = was_enabled
+            self.muted = False
+
+    def truncate(self, length: int) -> None:
+        """Discard all but the first `length` changes, because SQLite has undone the rest."""
+        self.changes.truncate(length)
+        self.statements = [position for position in self.statements if position < length]
+        self._parts = ()
+        self._conflicting.clear()
+        self._assigned.clear()
+        self._preserved.clear()
+
+
+def changed_rows(
+    changes: Iterable[Captured], table_schemas: Mapping[int, SQLiteTable]
+) -> Iterator[tuple[SQLiteTable, Any, Any]]:
+    """Yield the table, old image and new image of each changed row. An insert has no old image, a delete no new one."""
+    for change in changes:
+        if not isinstance(change, tuple):
+            continue
+        operation, number, values = change
+        width = len(table_schemas[number].columns)
+        old = None if operation == INSERT else values[:width]
+        new = None if operation == DELETE else values[-width:]
+        yield table_schemas[number], old, new

@@ -1,0 +1,49 @@
+"""The transaction of a test database, which has no node and no other hosts (InlineLog in client/transaction_log.py).
+
+The connection applies its own entries while it holds the host's write lock. That lock therefore orders all writers, so
+there is nothing to wait for and no transaction is optimistic.
+"""
+
+from __future__ import annotations
+
+from raftlog.apply.transactions.certify import APPLIED, ApplyResult
+from raftlog.apply.transactions.write_set import WriteSet
+from raftlog.backends.sqlite3.locks.cluster_lock import NoClusterLock
+from raftlog.backends.sqlite3.schema.altering import Classification
+from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.client import freshness
+from raftlog.client.freshness import ReadTables
+
+
+class InlineTransaction(Transaction):
+    """A Transaction whose log is an InlineLog. DatabaseWrapper chooses the class when it opens the connection."""
+
+    cluster_lock_class = NoClusterLock
+
+    def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> None:
+        """Do nothing, because every commit is in this database."""
+
+    def _watch_hosts_write_lock(self) -> None:
+        """Do nothing, because no node is waiting for the lock."""
+
+    def _dry_run(self, write_set: WriteSet, tables: Classification) -> ApplyResult:
+        if tables.are_small:  # the entry has all their rows, and applying it reports any error at once
+            return APPLIED
+        return super()._dry_run(write_set, tables)
+
+    def _require_space(self, log: int, database: int) -> None:
+        """Do nothing, because the database reports a full disk by itself."""
+
+    def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
+        self.has_proposed = True
+        with self.internal(), self.capture.sink.muting():
+            if write_set.is_schema:
+                self.capture.drop()
+                self.capture.rolled_back()
+            return self.log.commit(write_set, body, self.applier, None)
+
+    def fetch_cluster_status(self) -> None:
+        return None
+
+    def is_reusable(self) -> bool:
+        return False  # the file of a test database is deleted after close()

@@ -1,0 +1,1 @@
+"""Reads a database from outside its transactions, to compare hosts and to find other programs that write to it."""

@@ -1,0 +1,71 @@
+"""The thread that notices when a host's write lock has been held, or waited for, for too long."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from math import inf
+
+from raftlog.utils import clock, forks
+
+OnExpired = Callable[[], float | None]
+
+
+class Watchdog:
+    """Runs a callback for each write lock that is held past its limit, using one thread per process.
+
+    A callback must not block. If it returns a number, it is called again after that many seconds.
+    """
+
+    def __init__(self) -> None:
+        self.start_over()
+
+    def start_over(self) -> None:
+        """Reset to having no thread and no write locks. A forked child calls this, because it inherits neither."""
+        # Protects the fields below. Callbacks run without it.
+        self._condition = threading.Condition()
+        # Write lock -> its deadline, and the callback.
+        self._watched: dict[object, tuple[float, OnExpired]] = {}
+        self._thread: threading.Thread | None = None  # started by the first watch(), and never stopped
+        # When the thread will next wake up, or infinity if it is idle. A later deadline does not need to wake it.
+        self._wakes_at = inf
+
+    def watch(self, write_lock: object, limit: float, on_expired: OnExpired) -> None:
+        if forks.is_uwsgi_master():  # a thread that wakes during its fork would leave the child without the GIL
+            return
+        deadline = clock.monotonic() + limit
+        with self._condition:
+            self._watched[write_lock] = (deadline, on_expired)
+            if self._thread is None:
+                self._thread = threading.Thread(target=self._run, name="raftlog-lock-watchdog", daemon=True)
+                self._thread.start()
+            elif deadline < self._wakes_at:
+                self._condition.notify()
+
+    def forget(self, write_lock: object) -> None:
+        with self._condition:
+            self._watched.pop(write_lock, None)
+
+    def _run(self) -> None:
+        while True:
+            self._call_expired()  # as a method, its local variables don't keep a write lock from being collected
+
+    def _call_expired(self) -> None:
+        with self._condition:
+            expired = self._wait()
+        for write_lock, on_expired in expired:
+            if (delay := on_expired()) is not None:
+                with self._condition:
+                    self._watched.setdefault(write_lock, (clock.monotonic() + delay, on_expired))
+
+    def _wait(self) -> list[tuple[object, OnExpired]]:
+        now = clock.monotonic()
+        expired = [write_lock for write_lock, (deadline, _) in self._watched.items() if deadline <= now]
+        if not expired:
+            self._wakes_at = min((deadline for deadline, _ in self._watched.values()), default=inf)
+            self._condition.wait(self._wakes_at - now if self._watched else None)
+        return [(write_lock, self._watched.pop(write_lock)[1]) for write_lock in expired]
+
+
+watchdog = Watchdog()
+forks.in_child(watchdog.start_over)

@@ -1,0 +1,348 @@
+"""Runs the statements that write, inside the local transaction, and records their effects for the entry.
+
+The row changes of INSERT, UPDATE and DELETE are captured. Schema statements and large statements are recorded as SQL,
+which every host runs.
+
+Rules: order of changes, captured or refused, schema entries, large statements, additions.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from functools import partial
+from typing import Any, Final, NoReturn
+
+from django.db.utils import OperationalError
+from msgspec.structs import replace
+
+from raftlog.apply.transactions.table_schema import OWN_TABLES, ForeignKey, UnsupportedTable
+from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
+from raftlog.backends.sqlite3.apply.counters import read_counters
+from raftlog.backends.sqlite3.autocommit import run_in_autocommit
+from raftlog.backends.sqlite3.capture.proof import run_with_proof
+from raftlog.backends.sqlite3.capture.sink import ManyRows
+from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
+from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.connection.raw import GuardedCursor
+from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
+from raftlog.backends.sqlite3.sql.replayable import as_replay
+from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
+from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.transaction import State
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql import large_statements
+
+_UNCAPTURED: Final = frozenset({"sqlite_sequence", *OWN_TABLES})
+
+
+def _irregular(counters: list[tuple[Any, Any]]) -> set[str]:
+    """Describe the rows of sqlite_sequence that SQLite itself would not have written."""
+    names = Counter(name for name, _ in counters)
+    return {repr(row) for row in counters if type(row[0]) is not str or type(row[1]) is not int or names[row[0]] > 1}
+
+
+class Writer:
+    """Runs writing statements for the StatementInterceptor, which holds the connection's lock."""
+
+    def __init__(self, transaction: Transaction) -> None:
+        self._transaction = transaction
+        # How many changes had been captured before the running execution. Those remain if it fails.
+        self._changes_before_execution = 0
+        # How many changes raftlog had captured, and SQLite had counted, before the running statement.
+        self._captured_before = 0
+        self._counted_before = 0
+        self._has_partial_changes = False  # whether the last statement has failed without undoing its changes
+        self.changed_rows = 0  # what the last statement adds to Connection.total_changes
+
+    def write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        """Run an application's statement once for each set of parameters. `is_many` is true for executemany()."""
+        transaction = self._transaction
+        transaction.raise_if_dead()
+        if transaction.in_autocommit:
+            run = partial(self._write, cursor, parameter_sets, info, is_many=is_many)
+            self._write_in_autocommit(run, parameter_sets[0] if parameter_sets else ())
+            return
+        if transaction.state is not State.WRITING:
+            transaction.start_writing()
+        self._write(cursor, parameter_sets, info, is_many=is_many)
+
+    def _write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        """Run the statement in a writing transaction, and record what its result depends on."""
+        transaction = self._transaction
+        start = len(transaction.capture.sink.changes)
+        may_replay = info.may_be_large and not is_many and not info.sets_sequence
+        self.capture(cursor, parameter_sets, info, is_many=is_many, may_replay=may_replay)
+        # An addition avoids conflicts, of which there are none under the cluster's write lock.
+        may_be_addition = transaction.cluster_lock.is_optimistic and not is_many
+        if may_be_addition and transaction.dependencies.record_as_addition(info, parameter_sets[0], start):
+            return
+        for parameters in parameter_sets:
+            transaction.dependencies.read_set.add(info, parameters)
+
+    def _write_in_autocommit(self, run: Callable[[], None], parameters: Any) -> None:
+        """As SQLite does, commit the changes that a failed statement has not undone, and then raise its error."""
+        failure: sqlite3.Error | None = None
+
+        def attempt() -> None:
+            nonlocal failure
+            failure = None
+            try:
+                run()
+            except sqlite3.IntegrityError as error:
+                if not self._has_partial_changes:
+                    raise
+                failure = error
+
+        run_in_autocommit(self._transaction, attempt, parameters)
+        if failure is not None:
+            raise failure
+
+    # Statements whose rows are captured
+
+    def capture(
+        self,
+        cursor: GuardedCursor,
+        parameter_sets: list[Any],
+        info: StatementInfo,
+        *,
+        is_many: bool,
+        may_replay: bool = False,
+    ) -> None:
+        """Run a writing statement, and discard any captured changes that SQLite undoes.
+
+        The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
+        installed and the statement is retried. With `may_replay`, one that changes many rows is recorded as SQL.
+        """
+        transaction = self._transaction
+        authorizer, capture, sink = transaction.authorizer, transaction.capture, transaction.capture.sink
+        transaction.dependencies.read_set.before_change(transaction.read_ahead)
+        if info.replaces:
+            with transaction.internal():
+                capture.before_replace()
+        self._changes_before_execution = len(sink.changes)
+        self._has_partial_changes = False
+        while True:
+            self._captured_before = len(sink.changes)
+            self._counted_before = transaction.connection.changes_in_sqlite
+            sink.rows_left = large_statements.LARGE_ROWS if may_replay else -1
+            authorizer.allow_captured_writes(info, capture.installed, capture.schema.virtual_tables)
+            try:
+                self._execute(cursor, parameter_sets, info, is_many=is_many)
+                break
+            except sqlite3.Error as error:
+                self._discard_undone(error, info)
+                if not authorizer.missing_triggers and not isinstance(sink.error, ManyRows):
+                    self.fail(error, info)
+            finally:
+                authorizer.forbid_writes()
+                sink.rows_left = -1
+            if isinstance(sink.error, ManyRows):
+                sink.error = None
+                may_replay = False
+                if self._replay_large(cursor, parameter_sets[0], info):
+                    break
+            self._install_triggers(authorizer.missing_triggers)
+        if transaction.tables_to_check is not None:
+            transaction.tables_to_check |= info.writes
+
+    def _execute(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        sql = info.sql
+        if self._has_no_triggers(info):
+            # SQLite consults the authorizer only when it prepares a statement. Under its own text, a plain
+            # sqlite3.Cursor could run this one from the statement cache, and no trigger would notice.
+            sql += "\n/* raftlog */"
+        executions = self._one_by_one(info, parameter_sets)
+        with self._recording_counters() if info.sets_sequence else nullcontext():
+            if is_many:
+                cursor.run_many(sql, executions)
+            else:
+                for parameters in executions:
+                    cursor.run(sql, parameters)
+            if cursor.description is not None:  # the rows of RETURNING would be lost in the rollback
+                cursor.read_ahead()
+            self._check_captured(info)
+
+    def _one_by_one(self, info: StatementInfo, parameter_sets: list[Any]) -> Iterator[Any]:
+        """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
+        transaction = self._transaction
+        virtual_tables = transaction.capture.schema.virtual_tables
+        for parameters in parameter_sets:
+            # SQLite undoes only the execution that failed, so the earlier ones stay captured.
+            self._changes_before_execution = len(transaction.capture.sink.changes)
+            step = None
+            if virtual_tables.named(info.target):
+                with transaction.internal():
+                    step = virtual_write(transaction.cursor, virtual_tables, info, parameters)
+            yield parameters
+            if step is not None:  # the execution has succeeded
+                transaction.capture.sink.changes.append(step)
+
+    def _discard_undone(self, error: sqlite3.Error, info: StatementInfo) -> None:
+        transaction, capture = self._transaction, self._transaction.capture
+        start = self._changes_before_execution
+        if isinstance(error, sqlite3.IntegrityError) and has_open_transaction(transaction.connection):
+            with transaction.internal():
+                self._has_partial_changes = capture.schema.has_triggers() and capture.has_partial_changes(start)
+        capture.sink.truncate(len(capture.sink.changes) if self._has_partial_changes else start)
+        if self._has_partial_changes:
+            self._check_captured(info)
+
+    def _install_triggers(self, tables: set[str]) -> None:
+        transaction = self._transaction
+        with transaction.internal():
+            for table in sorted(tables):
+                try:
+                    transaction.capture.install(table)
+                except UnsupportedTable as error:
+                    raise NotReplicable(str(error)) from None
+
+    def _has_no_triggers(self, info: StatementInfo) -> bool:
+        return info.target in _UNCAPTURED or bool(self._transaction.capture.schema.virtual_tables.named(info.target))
+
+    @contextmanager
+    def _recording_counters(self) -> Iterator[None]:
+        """Wrap a statement that may change sqlite_sequence, on which SQLite allows no triggers."""
+        transaction = self._transaction
+        before, start = self._read_counters(), len(transaction.capture.sink.changes)
+        transaction.execute_internally("SAVEPOINT raftlog_counters")
+        try:
+            yield
+            after = self._read_counters()
+            if irregular := _irregular(after) - _irregular(before):
+                transaction.execute_internally("ROLLBACK TO raftlog_counters")
+                transaction.capture.sink.truncate(start)
+                raise NotReplicable(
+                    f"sqlite_sequence cannot have the row {min(irregular)}, because all hosts allocate keys from it; "
+                    "keep at most one row for each table, with its name and an integer"
+                )
+        finally:
+            if has_open_transaction(transaction.connection):
+                transaction.execute_internally("RELEASE raftlog_counters")
+        old = {name: value for name, value in before if type(name) is str}
+        new = {name: value for name, value in after if type(name) is str}
+        for table in sorted(old.keys() | new.keys()):
+            if old.get(table) != new.get(table) or (table in old) != (table in new):
+                transaction.capture.sink.changes.append(SequenceSet(table, new.get(table)))
+
+    def _check_captured(self, info: StatementInfo) -> None:
+        """Abort the transaction if SQLite has counted more changed rows than were captured, whatever the cause."""
+        transaction = self._transaction
+        captured = len(transaction.capture.sink.changes) - self._captured_before
+        changed = transaction.connection.changes_in_sqlite - self._counted_before
+        self.changed_rows = changed
+        if captured >= changed or self._has_no_triggers(info):
+            return
+        with transaction.internal():
+            # A virtual table writes to its shadow tables during any statement, so only the statement's own rows count.
+            if transaction.capture.schema.virtual_tables.modules:
+                [(changed,)] = transaction.cursor.execute("SELECT changes()").fetchall()
+        if captured < changed:
+            transaction.connection.has_own_settings = True  # so that the connection is not reused
+            transaction.die(
+                NotReplicable(
+                    f"a statement on {info.target} changed {changed} rows, but raftlog captured {captured}, so the "
+                    "transaction was rolled back. Close the connection, and look for code that replaces its "
+                    "authorizer, functions or temporary triggers"
+                )
+            )
+            transaction.raise_if_dead()
+
+    def _read_counters(self) -> list[tuple[Any, Any]]:
+        with self._transaction.internal():
+            return read_counters(self._transaction.cursor)
+
+    # Statements that are replicated as SQL
+
+    def _replay_large(self, cursor: GuardedCursor, parameters: Any, info: StatementInfo) -> bool:
+        """Run a statement that was stopped after many rows, and record it as SQL. Returns False if that is unsafe."""
+        transaction = self._transaction
+        transaction.write_under_lock()
+        capture = transaction.capture
+        # After a schema statement has computed values, each host has its own until the end of the entry.
+        if transaction.altered_tables.has_computed:
+            return False
+        try:
+            with transaction.internal():
+                capture.drop()
+                step = as_replay(transaction.cursor, capture.schema, info.sql, parameters, info.declared_target())
+                if step is None:
+                    return False
+                if keys := self._keys_at_risk(step):
+                    step = replace(step, selection=None)  # checking them needs each row, which a proof by keys skips
+                proof = run_with_proof(transaction.cursor, capture.schema, step, keys)
+                cursor.set_replayed_count(proof.rows)
+                self.changed_rows = proof.rows
+        except sqlite3.Error as error:
+            self.fail(error, info)
+        capture.sink.references_to_check |= proof.dangling
+        capture.sink.changes.append(replace(step, count=proof.rows, checksum=proof.checksum))
+        return True
+
+    def _keys_at_risk(self, step: Replay) -> list[ForeignKey]:
+        """Return the foreign keys that the statement may violate. SQLite would check those only on COMMIT."""
+        schema = self._transaction.capture.schema
+        if not self._transaction.database.pragma("foreign_keys"):
+            return []
+        if step.operation == DELETE:
+            return schema.referring_to(step.table)
+        table_schema = schema.table(step.table)
+        written = {table_schema.columns[position] for position in step.columns}
+        return [key for key in table_schema.foreign_keys if step.operation == INSERT or written & set(key.columns)]
+
+    def replay(
+        self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo, undo: Callable[[Exception], None]
+    ) -> None:
+        """Run a statement and record it as SQL. If its effects cannot be replicated, `undo` is given the error."""
+        transaction = self._transaction
+        authorizer, capture, sink = transaction.authorizer, transaction.capture, transaction.capture.sink
+        with transaction.internal():
+            settings = read_pragmas(transaction.cursor)
+            capture.drop()
+            transaction.altered_tables.before_statement()
+        authorizer.allow_replayed_writes(info)
+        sink.enabled = False
+        sink.muted = True
+        try:
+            cursor.run(sql, parameters)
+        except sqlite3.Error as error:
+            self.fail(error, info)
+        finally:
+            authorizer.forbid_writes()
+            cursor.read_ahead()
+            sink.muted = False
+            sink.enabled = transaction.state is State.WRITING
+        if info.makes_trigger and (refused := capture.schema.virtual_tables.refused):
+            reason = f"{min(refused.values())}, so it cannot be replicated. {FILL_OTHERWISE}"
+            undo(NotReplicable(reason))
+            raise NotReplicable(reason)
+        with transaction.internal():
+            capture.schema.forget()
+            tables_to_check = transaction.altered_tables.after_statement(sql, parameters, info)
+        if transaction.tables_to_check is not None:
+            transaction.tables_to_check |= tables_to_check
+        sink.statements.append(len(sink.changes))
+        sink.changes.append(Statement(sql, list(parameters), settings))
+
+    # Errors
+
+    def fail(self, error: sqlite3.Error, info: StatementInfo) -> NoReturn:
+        """Raise the appropriate error for a failed statement."""
+        transaction = self._transaction
+        transaction.hold_watch.raise_if_interrupted(error)
+        if transaction.state is State.WRITING and not has_open_transaction(transaction.connection):
+            # SQLite rolls back automatically after an interrupt, a full disk or an I/O error.
+            transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Retry it"))
+            raise error
+        cause, transaction.capture.sink.error = transaction.capture.sink.error, None
+        if cause is not None:
+            raise cause from None
+        if transaction.authorizer.refusal:
+            raise NotReplicable(transaction.authorizer.refusal) from None
+        if isinstance(error, sqlite3.IntegrityError) and transaction.state is not State.IDLE:
+            # The statement has conflicted with an existing row, which amounts to reading that row.
+            transaction.dependencies.read_set.add_tables(info.reads | info.writes)
+        raise error
