@@ -1,8 +1,8 @@
 """Recognizes an UPDATE that adds to integer columns, as `update(n=F("n") + 1)` generates it (rule: additions).
 
 The statement runs locally like any other. Its captured rows are then replaced with an Addition step, which each host
-evaluates at the entry's position (apply/additions.py), and the statement is left out of the read set. Any
-statement that is not recognized here keeps its captured rows.
+evaluates at the entry's position (apply/additions.py), and the statement is left out of the read set. Any statement
+that is not recognized here keeps its captured rows.
 """
 
 from __future__ import annotations
@@ -168,17 +168,18 @@ class Additions:
 
     def __init__(self, capture: Capture) -> None:
         self._capture = capture
-        self._known: dict[str, tuple[SQLiteTable, AdditionColumns]] = {}
+        # The cached results of columns(), and the table schemas that they were computed from.
+        self._columns: dict[str, AdditionColumns] = {}
+        self._table_schemas: dict[str, SQLiteTable] = {}
         self.tables: set[str] = set()  # those that the open transaction has added to
 
     def columns(self, name: str) -> AdditionColumns:
         if not is_replicated(name) or (table := self._capture.schema.find(name)) is None:
             return AdditionColumns()
-        known_table, columns = self._known.get(name, (None, AdditionColumns()))
-        if known_table is not table:  # the schema has been read again
-            columns = _columns_of(self._capture.schema, table)
-            self._known[name] = table, columns
-        return columns
+        if self._table_schemas.get(name) is not table:  # the schema has been read again
+            self._columns[name] = _columns_of(self._capture.schema, table)
+            self._table_schemas[name] = table
+        return self._columns[name]
 
     def _step_for(self, parsed: ParsedAddition, parameters: Sequence[Any]) -> Addition | None:
         """Return the step without its `count` and `assigned`, or None if the table or a parameter rules it out."""
