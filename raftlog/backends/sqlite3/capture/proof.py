@@ -46,7 +46,8 @@ def run_with_proof(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: S
     listed = ", ".join(f"{value} AS c{number}" for number, value in enumerate(returned))
     cursor.execute(f"{step.sql} RETURNING {listed}", step.parameters)
 
-    count, checksum, dangling = 0, 0, set()
+    count, checksum = 0, 0
+    dangling: set[tuple[ForeignKey, tuple[Any, ...]]] = set()
     while rows := cursor.fetchmany(BATCH):
         count += len(rows)
         values = [row[:width] for row in rows] if keys else rows

@@ -439,7 +439,7 @@ class Connection(sqlite3.Connection):
 
     def reset(self) -> None:
         """Close the application's cursors and undo its settings, so that idle_pool.py can reuse the connection."""
-        for cursor in self.given_cursors():
+        for cursor in self.application_cursors():
             cursor.close()
         self.row_factory = None
         self.text_factory = str
