@@ -59,7 +59,7 @@ def test_databases_work_while_they_are_attacked():
         assert not report.violation
         counters += report.counters
         missing -= counters.keys()
-        if not missing:
+        if not missing and counters["transactions applied"] > 100:
             break
     assert not missing
     assert counters["transactions applied"] > 100
