@@ -23,7 +23,7 @@ from django.db import connections
 from msgspec.structs import replace
 
 from raftlog.apply.administration import administration_of
-from raftlog.backends.postgresql import database_access
+from raftlog.backends.postgresql.server_checks import database_access
 from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition

@@ -296,7 +296,7 @@ def test_an_origin_that_dies_between_any_two_fragments_leaves_no_rows(cluster, m
 
     monkeypatch.setattr(cluster.one, "commit", dying)
     if not cluster.is_sqlite:  # a process that has died cannot end its transaction
-        monkeypatch.setattr("raftlog.backends.postgresql.interruption.resolve", lambda *_: None)
+        monkeypatch.setattr("raftlog.backends.postgresql.transaction.interruption.resolve", lambda *_: None)
     for sent in range(100):
         last = len(cluster.entries) + sent
         with contextlib.suppress(Crash):

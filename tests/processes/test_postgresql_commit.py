@@ -361,7 +361,7 @@ def interrupt(self):
     raise KeyboardInterrupt
 
 EntryProposal.propose = interrupt
-with patch("raftlog.backends.postgresql.interruption.TIMEOUT", 120), connection.cursor() as cursor:
+with patch("raftlog.backends.postgresql.transaction.interruption.TIMEOUT", 120), connection.cursor() as cursor:
     try:
         cursor.execute("{COUNT}")
     except KeyboardInterrupt:

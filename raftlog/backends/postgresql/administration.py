@@ -15,7 +15,7 @@ from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
 from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
-from raftlog.backends.postgresql.schema.table_schema import UNLOGGED_SQL
+from raftlog.backends.postgresql.schema.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
 from raftlog.backends.postgresql.snapshot.database import connected, dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
@@ -30,10 +30,13 @@ _PROJECT_TABLES: Final = f"""
 SELECT n.nspname, c.relname {_PROJECT_RELATIONS}
     AND c.relkind = 'r' AND c.relpersistence <> 't' AND c.relname NOT IN ({OWN_TABLES_SQL})
 ORDER BY 1, 2"""
+# The keyword and the name with which DROP removes each of them.
 _TABLES_AND_VIEWS: Final = f"""
 SELECT CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'TABLE' END,
     format('%I.%I', n.nspname, c.relname) {_PROJECT_RELATIONS}
     AND c.relkind IN ('r', 'p', 'v', 'm')"""
+_UNLOGGED: Final = f"""SELECT c.oid::regclass::text FROM pg_class c WHERE {IS_UNLOGGED}"""
+# The schemas that have raftlog's tables.
 _OWN_SCHEMAS: Final = """
 SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r'"""
@@ -41,6 +44,7 @@ _BTREE_INDEXES: Final = r"""
 SELECT i.indexrelid::regclass::text FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
 JOIN pg_am a ON a.oid = c.relam JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE a.amname = 'btree' AND i.indisvalid AND c.relpersistence = 'p' AND n.nspname NOT LIKE 'pg\_%%'"""
+# This session's role, if it may not switch triggers off.
 _LACKS_PRIVILEGE: Final = (
     "SELECT quote_ident(user) WHERE NOT has_parameter_privilege('session_replication_role', 'SET')"
 )
@@ -93,7 +97,7 @@ class DatabaseAdministration(Administration):
         return f"no checksum failures; {len(indexes)} indexes agree with their tables", problems
 
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
-        """The query is in a transaction, so that it runs on the primary."""
+        """The sessions are on the primary, so the query runs in a transaction, which takes it there."""
         with transaction.atomic(self.alias), self.connection.cursor() as cursor:
             cursor.execute("SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid", [pids])
             return dict(cursor.fetchall())
@@ -115,7 +119,7 @@ class DatabaseAdministration(Administration):
 
     def adoption_problem(self) -> str:
         with self.querying() as query:
-            unlogged = sorted(name for (name,) in query(UNLOGGED_SQL))
+            unlogged = sorted(name for (name,) in query(_UNLOGGED))
         if unlogged:
             return (
                 f"raftlog cannot replicate {', '.join(unlogged)}, which would be emptied on a host that crashes. "

@@ -15,6 +15,9 @@ from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.postgresql import base as stock
 from psycopg import IsolationLevel
 
+from raftlog.apply.port import TransactionPort
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+from raftlog.backends.postgresql.replication import replication_for
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
@@ -22,7 +25,7 @@ from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply.apply_port import ApplyPort
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
-from raftlog.backends.postgresql.pooling import (
+from raftlog.backends.postgresql.sessions.pooling import (
     NEEDS_DIRECT,
     direct_parameters,
     is_node_thread,
@@ -30,9 +33,9 @@ from raftlog.backends.postgresql.pooling import (
     site_role,
 )
 from raftlog.backends.postgresql.primary import gate
-from raftlog.backends.postgresql.reading import TableReader
+from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.backends.postgresql.schema.ownership import assign_own_objects
-from raftlog.backends.postgresql.schema.setup import start_session
+from raftlog.backends.postgresql.schema.setup import SessionInfo, describe_session
 from raftlog.client import effects
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import ApplyStopped
@@ -46,11 +49,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     SchemaEditorClass = overrides.DatabaseSchemaEditor
     creation_class = overrides.DatabaseCreation
     introspection_class = overrides.DatabaseIntrospection
-    apply_port_class = ApplyPort
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self._is_direct = is_node_thread()  # whether it bypasses pools (pooling.py)
+        self._is_direct = is_node_thread()  # whether it bypasses pools (sessions/pooling.py)
         self._has_node_role = False  # whether it logs in as the node's own role, to apply the log
 
     def get_connection_params(self) -> dict[str, Any]:
@@ -63,6 +65,11 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _is_replicated(self) -> bool:
         # Django uses a separate connection to the `postgres` database to create and drop test databases.
         return bool(self.alias != NO_DB_ALIAS)
+
+    @property
+    def local_transaction(self) -> Transaction:
+        transaction: Transaction = self.connection.local_transaction
+        return transaction
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         try:
@@ -83,9 +90,9 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
         connection.server_cursor_factory = guarded.guarded_class(psycopg.ServerCursor)
         parameters = {name: value for name, value in self.get_connection_params().items() if name != "autocommit"}
-        connection.interceptor = StatementInterceptor(
-            connection, log_for(self.alias), parameters, max_bytes=max_transaction_bytes()
-        )
+        transaction = Transaction(connection, log_for(self.alias), parameters, max_bytes=max_transaction_bytes())
+        connection.local_transaction = transaction
+        connection.interceptor = StatementInterceptor(transaction)
         return connection
 
     def _chosen_isolation_level(self) -> IsolationLevel | None:
@@ -106,7 +113,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def connect(self) -> None:
         super().connect()
-        if self._is_replicated:  # what Django and the receivers of connection_created did, they would do again
+        # Django and the receivers of connection_created would repeat their settings on a new connection.
+        if self._is_replicated:
             self.local_transaction.router.has_own_state = False
 
     @property
@@ -118,7 +126,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if self._is_lost and not self.in_atomic_block:
             router = self.local_transaction.router
             router.drop_lost()
-            # raftlog's own threads serve no requests, after which Django would close it.
+            # Django closes a lost connection after each request, but raftlog's own threads serve none.
             if (router.is_failed_over and not router.has_lost_state) or is_node_thread():
                 self.close()
         super().ensure_connection()
@@ -140,7 +148,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             super()._savepoint_rollback(sid)  # type: ignore[misc]
 
     def apply_port(self) -> ApplyPort:
-        port: ApplyPort = super().apply_port()
+        port = self.open_apply_port()
         with self.wrap_database_errors:
             port.cancel_blockers()
         return port
@@ -184,34 +192,41 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return super()._configure_connection(connection)  # type: ignore[misc]
 
     def _close(self) -> None:
-        if self.connection is not None and self.pool:  # the pool sees only whether the server has a transaction open
+        if self.connection is not None and self.pool:
+            # The pool would miss a transaction that is open on the primary, because it sees only the local session.
             with contextlib.suppress(psycopg.Error):
                 self.connection.rollback()
-            self.local_transaction.router.is_pid_known = False  # its next user has not asked
+            self.local_transaction.router.is_pid_known = False  # the next user has not asked for it
             if self.connection.closed:  # the pool replaces it, without ending raftlog's part of it
-                self.connection.interceptor.close()
+                self.local_transaction.close()
         super()._close()  # type: ignore[misc]
 
-    def open_apply_port(self) -> Any:
-        if not (self._is_direct or log_for(self.alias).is_inline):
+    # The node's connections
+
+    def connect_as_node(self) -> None:
+        """Connect without any pool and, if the node has a role of its own, as that role. Raises ApplyStopped."""
+        if not self._is_direct:
             if self.pool or direct_parameters():
                 self.close()
             self._is_direct = True
-        if not (self._has_node_role or log_for(self.alias).is_inline) and "user" in node_parameters():
+        if not self._has_node_role and "user" in node_parameters():
             self.close()
             self._has_node_role = True
         self.ensure_connection()
-        if self.connection.has_pooler and not self.local_transaction.log.is_inline:
+        if self.connection.has_pooler:
             raise ApplyStopped(NEEDS_DIRECT)
+
+    def open_apply_port(self) -> ApplyPort:
+        replication_for(log_for(self.alias)).connect_for_apply(self)
         with self.wrap_database_errors:  # the node survives only Django's errors
             if self._has_node_role:  # Django has switched to OPTIONS["assume_role"], if there is one
                 self.local_transaction.execute_internally("SET ROLE NONE")
-            port = super().open_apply_port()
+            port = ApplyPort(self.local_transaction)
             self._assign_own_objects()
             return port
 
     @contextlib.contextmanager
-    def applying(self) -> Iterator[Any]:
+    def applying(self) -> Iterator[TransactionPort]:
         """Afterwards the project may use this connection again, so it must not keep the node's role."""
         try:
             with super().applying() as port:
@@ -234,12 +249,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return site_role(self.alias, raw.info.user)
 
     def pooler_problem(self) -> str:
-        found = []
-        for own in ({}, node_parameters()):
-            parameters: dict[str, Any] = self.get_connection_params() | own | {"cursor_factory": psycopg.Cursor}
-            with self.wrap_database_errors, psycopg.Connection.connect(**parameters, autocommit=True) as connection:
-                found.append(start_session(connection.cursor()))
-        (_, database, _, _), (_, direct_database, has_pooler, _) = found
-        if database != direct_database:
+        site_session = self._describe_session({})
+        node_session = self._describe_session(node_parameters())
+        if site_session.database != node_session.database:
             return f"RAFTLOG['DIRECT_CONNECTION'] reaches another database than DATABASES[{self.alias!r}]: correct it"
-        return NEEDS_DIRECT if has_pooler else ""
+        return NEEDS_DIRECT if node_session.has_pooler else ""
+
+    def _describe_session(self, overrides: dict[str, Any]) -> SessionInfo:
+        parameters: dict[str, Any] = self.get_connection_params() | overrides | {"cursor_factory": psycopg.Cursor}
+        with self.wrap_database_errors, psycopg.Connection.connect(**parameters, autocommit=True) as connection:
+            return describe_session(connection.cursor())

@@ -10,14 +10,16 @@ from contextlib import contextmanager
 from typing import Any, NoReturn
 
 import psycopg
-from psycopg.generators import PQGen  # type: ignore[attr-defined]
+from psycopg.adapt import AdaptersMap
 from psycopg.pq import TransactionStatus
 
+from raftlog.backends.postgresql import psycopg_internals
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql.interceptor import CLOSED, StatementInterceptor
-from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
-from raftlog.backends.postgresql.watched import WatchedConnection
+from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.client import in_flight
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions.database import NotReplicable
@@ -27,30 +29,34 @@ class GuardedCursor:
     """A mixin for Django's cursors that passes each statement to StatementInterceptor to be run or rejected."""
 
     connection: Connection
-    _first_interceptor: StatementInterceptor | None = None
-    _own_adapters: Any = None  # as the application has made them, once a session has needed others
+    adapters: AdaptersMap
+    _local_connection: Connection | None = None  # to this host's server, from the cursor's first statement on
+    _own_adapters: AdaptersMap | None = None  # as the application has made them, once a session has needed others
 
     def use_session(self, session: Session) -> None:
         """Run the next statement in this session. A named cursor also fetches from it."""
-        cursor: Any = self
-        if cursor._conn is not session.connection:
-            cursor._conn, cursor._pgconn, cursor._last_query = session.connection, session.connection.pgconn, None
-        own = self._own_adapters or cursor._adapters
-        if session.status is not TransactionStatus.INERROR and (adapted := session.adapt(own)) is not cursor._adapters:
-            self._own_adapters, cursor._adapters, cursor._last_query = own, adapted, None
+        psycopg_internals.move_cursor(self, session.connection)
+        if session.status is TransactionStatus.INERROR:  # it could not look up the OIDs of types
+            return
+        own_adapters = self._own_adapters or self.adapters
+        adapters = session.adapt(own_adapters)
+        if adapters is not self.adapters:
+            self._own_adapters = own_adapters
+            psycopg_internals.set_adapters(self, adapters)
 
     @property
     def _interceptor(self) -> StatementInterceptor:
-        """Its session on the primary may have ended."""
-        self._first_interceptor = self._first_interceptor or self.connection.interceptor
-        return self._first_interceptor
+        """After use_session(), `connection` may be a session on the primary that has ended since."""
+        if self._local_connection is None:
+            self._local_connection = self.connection.local_transaction.connection
+        return self._local_connection.interceptor
 
     def execute(self, query: Any, params: Any = None, **keywords: Any) -> Any:
         run = super().execute  # type: ignore[misc]
         try:
             self._interceptor.execute(query, params, self, lambda sql, values: run(sql, values, **keywords))
         except Exception:
-            self._described = False  # if the commit has failed, a named cursor is gone and must not be closed
+            psycopg_internals.forget_declaration(self)  # if the commit has failed, a named cursor is gone
             raise
         return self
 
@@ -66,7 +72,8 @@ class GuardedCursor:
 
     @contextmanager
     def copy(self, statement: Any, params: Any = None, **keywords: Any) -> Iterator[Any]:
-        with self._interceptor.copying(statement, self), super().copy(statement, params, **keywords) as opened:  # type: ignore[misc]
+        copy = super().copy  # type: ignore[misc]
+        with self._interceptor.copying(statement, self), copy(statement, params, **keywords) as opened:
             yield opened
 
 
@@ -84,23 +91,29 @@ def _guard_for(own: type) -> type:
 class RoutedInfo(psycopg.ConnectionInfo):
     """Has the process ID that pg_cancel_backend() needs."""
 
-    def __init__(self, pgconn: Any, interceptor: StatementInterceptor) -> None:
+    def __init__(self, pgconn: Any, transaction: Transaction) -> None:
         super().__init__(pgconn)
-        self._interceptor = interceptor
+        self._transaction = transaction
 
     @property
     def backend_pid(self) -> int:
-        return self._interceptor.backend_pid()
+        return self._transaction.backend_pid()
 
 
-class Connection(WatchedConnection):
-    """Always in autocommit mode for psycopg. StatementInterceptor sends BEGIN and decides how a transaction ends.
+class Connection(WatchedConnection, psycopg_internals.HookedConnection):
+    """Always in autocommit mode for psycopg, because Transaction sends BEGIN and decides how a transaction ends.
 
-    The session on the primary has this class too, and shares the interceptor.
+    The session on the primary has this class too, and shares `local_transaction`.
     """
 
-    interceptor: StatementInterceptor  # set by DatabaseWrapper._intercept(), once
-    has_pooler = False  # likewise: whether it goes through PgBouncer or the like (pooling.py)
+    # DatabaseWrapper sets these two after it has connected. ApplyPort replaces the interceptor while the log is applied.
+    local_transaction: Transaction
+    interceptor: StatementInterceptor
+    has_pooler = False  # whether it goes through PgBouncer or the like (sessions/pooling.py). Session sets it
+
+    @property
+    def _is_intercepted(self) -> bool:
+        return hasattr(self, "local_transaction")
 
     @property
     def cursor_factory(self) -> Any:
@@ -113,7 +126,7 @@ class Connection(WatchedConnection):
 
     @property
     def autocommit(self) -> bool:
-        return not self.interceptor.manual
+        return not self.local_transaction.manual
 
     @autocommit.setter
     def autocommit(self, value: bool) -> None:
@@ -122,29 +135,30 @@ class Connection(WatchedConnection):
     def set_autocommit(self, value: bool) -> None:
         if not value:  # atomic() also calls this after a commit, which must not seem to have failed
             self._check_open()
-        self.interceptor.set_manual(not value)
+        self.local_transaction.set_manual(not value)
 
     def commit(self) -> None:
         self._check_open()
-        self.interceptor.commit()
+        self.local_transaction.commit()
 
     def rollback(self) -> None:
-        self.interceptor.check_end()
-        self.interceptor.rollback()
+        self.local_transaction.check_may_end()
+        self.local_transaction.rollback()
         self._check_open()
 
     def close(self) -> None:
         super().close()
-        if hasattr(self, "interceptor") and self.interceptor.connection is self:
-            self.interceptor.close()
+        if self._is_intercepted and self.local_transaction.connection is self:
+            self.local_transaction.close()
 
     @property
     def info(self) -> psycopg.ConnectionInfo:
         """In a transaction, that of the session on the primary."""
-        if not hasattr(self, "interceptor"):
+        if not self._is_intercepted:
             return psycopg.ConnectionInfo(self.pgconn)
-        connection = self if self.interceptor.internal_depth else self.interceptor.session.connection
-        return RoutedInfo(connection.pgconn, self.interceptor)
+        transaction = self.local_transaction
+        connection = self if transaction.internal_depth else transaction.session.connection
+        return RoutedInfo(connection.pgconn, transaction)
 
     def cancel(self) -> None:
         psycopg.Connection.cancel(self._to_cancel())
@@ -153,14 +167,14 @@ class Connection(WatchedConnection):
         psycopg.Connection.cancel_safe(self._to_cancel(), timeout=timeout)
 
     def _to_cancel(self) -> Any:
-        return self.interceptor.router.cancel() if hasattr(self, "interceptor") else self
+        return self.local_transaction.router.cancel() if self._is_intercepted else self
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
-        interceptor = getattr(self, "interceptor", None)
-        # A named cursor fetches its rows from its session directly.
-        if interceptor is not None and not interceptor.internal_depth and self is not interceptor.connection:
-            with interceptor.internal():
-                interceptor.router.keep_busy(interceptor.local)
+        transaction = getattr(self, "local_transaction", None)
+        # A named cursor fetches its rows from the primary directly, while the local session must not time out.
+        if transaction is not None and not transaction.internal_depth and self is not transaction.connection:
+            with transaction.internal():
+                transaction.router.keep_busy(transaction.local)
         if self.watch is None:
             return super().wait(gen, *arguments, **keywords)
         request = in_flight.current_request(checks_urlconf=False)  # the transaction has done that when it began
@@ -169,17 +183,17 @@ class Connection(WatchedConnection):
 
     def _check_open(self) -> None:
         if self.closed:
-            self.interceptor.rollback()
+            self.local_transaction.rollback()
             raise psycopg.OperationalError(CLOSED)
 
-    def _start_query(self) -> PQGen[None]:
+    def before_statement(self) -> None:
         # Statements from a cursor that was created some other way would bypass StatementInterceptor.
-        if hasattr(self, "interceptor") and not self.interceptor.internal_depth:
+        transaction = getattr(self, "local_transaction", None)
+        if transaction is not None and not transaction.internal_depth:
             raise NotReplicable("raftlog does not see the statements of this cursor; use connection.cursor()")
-        return super()._start_query()
 
     def transaction(self, *arguments: Any, **keywords: Any) -> NoReturn:
-        raise NotReplicable("psycopg's own transactions would be committed on this host alone; use atomic()")
+        raise NotReplicable("psycopg's own transactions would be committed only on this host; use atomic()")
 
     def tpc_begin(self, xid: Any) -> NoReturn:
         raise NotReplicable(TWO_PHASE_REFUSAL)

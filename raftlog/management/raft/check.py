@@ -30,7 +30,7 @@ from django.db import DatabaseError, connections
 
 from raftlog.apply.administration import administration_of
 from raftlog.apply.port import port_of
-from raftlog.backends.postgresql import connection_limits, database_access
+from raftlog.backends.postgresql.server_checks import connection_limits, database_access
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.conf import Settings, SettingsError, load_settings

@@ -27,7 +27,7 @@ from django.conf import settings as django_settings
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backends.postgresql import connection_limits, database_access
+from raftlog.backends.postgresql.server_checks import connection_limits, database_access
 from raftlog.conf import Settings, load_settings, parse_address
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
@@ -124,7 +124,7 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
         return {}
     from psycopg.conninfo import conninfo_to_dict  # psycopg is optional
 
-    from raftlog.backends.postgresql.pooling import published_address
+    from raftlog.backends.postgresql.sessions.pooling import published_address
 
     published = conninfo_to_dict(published_address(settings.database))
     host, database = published["host"], str(published.get("dbname", "DATABASE"))

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 from django.db import connections
 
-from raftlog.backends.postgresql import connection_limits, database_access
+from raftlog.backends.postgresql.server_checks import connection_limits, database_access
 from raftlog.management.raft.check import OK, WARNING, limit_results
 from tests.backends.postgresql import connect
 from tests.backends.postgresql.ordinary_roles import ordinary_roles

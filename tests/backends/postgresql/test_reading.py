@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
-from raftlog.backends.postgresql.reading import TableReader
+from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.operations.divergence import differences as divergence
 from raftlog.operations.divergence import digest
 from raftlog.operations.divergence.differences import ANSWERS, asking, remainders, row_differences

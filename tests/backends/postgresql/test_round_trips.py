@@ -8,7 +8,7 @@ from django.db import Error, IntegrityError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.apply.transactions.write_set import Replay, decode_write_set
-from raftlog.backends.postgresql import single_write
+from raftlog.backends.postgresql.execution import single_write
 from raftlog.sql import large_statements
 from tests.backends.postgresql import SCHEMA, Cluster, connect, require_prepared_transactions
 from tests.waiting import wait_until

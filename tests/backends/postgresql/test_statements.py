@@ -9,7 +9,7 @@ import pytest
 from django.db import DatabaseError, transaction
 from django.test.utils import CaptureQueriesContext
 
-from raftlog.backends.postgresql.upkeep import without_full
+from raftlog.backends.postgresql.execution.upkeep import without_full
 from tests.backends.postgresql import SCHEMA, Cluster, Database
 
 

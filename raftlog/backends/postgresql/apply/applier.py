@@ -19,11 +19,12 @@ import msgspec
 import psycopg
 from psycopg import errors
 
+from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.apply.failures import describe_refusal, is_refusal
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
-from raftlog.apply.transactions.applier import BaseApplier
+from raftlog.apply.transactions.applier import BaseApplier, BaseEntry
 from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, sum_of
 from raftlog.apply.transactions.table_schema import quoted
@@ -32,6 +33,7 @@ from raftlog.apply.transactions.write_set import (
     HAS_NOTIFICATIONS,
     NEEDS_ONLY_PRIMARY,
     Abort,
+    Altered,
     Checksum,
     CommandResult,
     Deletes,
@@ -62,59 +64,17 @@ from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.primary.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL, make_tables, transaction_block
+from raftlog.backends.postgresql.schema.setup import make_tables, transaction_block
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.raft.consensus.entries import KEY
 
-# Apart from expired fragments, these are the only reasons for which all hosts reject the entry of a transaction.
-OLD_EPOCH: Final = "the primary has changed since the transaction began"
-ABORTED: Final = "the transaction was rolled back, because its commit took too long"
-DUPLICATE_COMMAND: Final = "its command has run already"
-
-# Step type -> the method of _Entry that applies it.
-_STEPS: Final[dict[type, str]] = {
-    Inserts: "_write_rows",
-    Updates: "_write_rows",
-    Deletes: "_write_rows",
-    SequencePositions: "_move_sequences",
-    SearchPath: "_use_path",
-    Notifications: "_notify",
-    Statement: "_statement",
-    Replay: "_replay",
-    Primary: "_change_primary",
-    Abort: "_abort",
-    Fragment: "_store",
-    Checksum: "_establish",
-    UpkeepStatement: "_upkeep",
-}
-_decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
-
+BEGIN_APPLY: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
 # During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
 _AS_WHEN_IT_RAN: Final = f"SET LOCAL session_replication_role = origin; {SWITCH_OFF}"
-# Without row_security, a policy that applies to the node raises an error instead of hiding rows.
-_ENTER: Final = (
-    f"{ENTER_CANONICAL}; SET LOCAL session_replication_role = replica; SET LOCAL row_security = off; {SWITCH_OFF}"
-)
-# The session's settings between batches that are sent as one message. Setting session_replication_role for each would
-# discard all query plans. A plan that is kept must also suit its table after that has grown.
-_PIPELINED: Final = CANONICAL | {
-    "role": "none",
-    "session_replication_role": "replica",
-    "raftlog.capture": "off",
-    "row_security": "off",
-    "enable_seqscan": "off",
-    "enable_hashjoin": "off",
-    "enable_mergejoin": "off",
-    "plan_cache_mode": "force_generic_plan",
-    "jit": "off",
-}
-_SWAP_SETTINGS: Final = """
-SELECT name, coalesce(current_setting(name, true), ''), set_config(name, value, false)
-FROM unnest(%s::text[], %s::text[]) AS given (name, value)"""
 _DUPLICATE: Final = 'duplicate key value violates unique constraint "{}"'
-_SET_PATH: Final = """
-SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest(%s::text[]))), ','), true)"""
+
+_decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
 
 
 class TransactionApplier(BaseApplier):
@@ -122,30 +82,28 @@ class TransactionApplier(BaseApplier):
 
     cursor: Pipeline
     schema: Schema
+    rows: TableRows
     versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
         cursor = Pipeline(cursor.connection)
         schema = Schema(cursor, project_schema)
         super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema), binary=True)
-        self.entry_class = _Entry
-        # Whether the settings for applying entries are in effect, or None if that is uncertain.
-        self.is_entered: bool | None = False
-        # The search path while is_entered, or None if it is unknown.
-        self.path: str | None = None
+        self.settings = SessionSettings(cursor, schema)
         # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
         self.on_error: Callable[[psycopg.Error], None] = lambda error: None
         self.notified: set[tuple[str, str]] = set()  # the channels and payloads of this transaction
         self.node_id = ""  # of the node that applies the log through this connection, if any
-        self.has_rows = False  # whether this connection has itself committed the rows of the entry: a test database
+        self.has_rows = False  # whether this connection has already committed the entry's rows (InlineCommit)
         self.command_result: CommandResult | None = None  # see TransactionPort.take_command_result()
         self.merged = MergedSteps(cursor, self.rows)  # it has steps only inside pipelined()
-        # Whether an entry since pipelined() has effects that its commit reveals, or a caller that waits for that.
+        # Whether an entry since pipelined() has effects that queries see only after the commit, or a waiting caller.
         self.needs_commit = False
         self._gate: Gate | None = None
         self._lost_epoch = 0  # the last one in which this server has lost a transaction, and so has closed its gate
-        # The settings that pipelined() has replaced in the session, until end_pipelining().
-        self._replaced: dict[str, str] = {}
+
+    def new_entry(self, index: int, write_set: WriteSet) -> TransactionEntry:
+        return TransactionEntry(self, index, write_set)
 
     def make_tables(self) -> None:
         """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
@@ -154,7 +112,7 @@ class TransactionApplier(BaseApplier):
 
     def _scan(self) -> dict[str, bytes]:
         self.begun()
-        self.enter()
+        self.settings.set_for_transaction()
         return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
 
     # On the primary
@@ -178,17 +136,21 @@ class TransactionApplier(BaseApplier):
 
     def commit_prepared(self, origin: Origin, *, changes_schema: bool) -> bool:
         """Commit a transaction of this server. Returns False if it was lost, so that its rows must be applied."""
-        if self._lost_epoch != origin.epoch:
-            with self.gate() as gate:
-                if gate.commit(origin.gid, changes_schema=changes_schema):
-                    if self.cursor.defers:
-                        self.merged.markers.append(origin.gid)
-                    else:
-                        self.cursor.defer("DELETE FROM raftlog.markers WHERE gid = %s", [origin.gid])
-                    return True
-                gate.close()  # others may have taken the locks that it had
-            self._lost_epoch = origin.epoch
+        if self._lost_epoch == origin.epoch:
+            return False
+        with self.gate() as gate:
+            if gate.commit(origin.gid, changes_schema=changes_schema):
+                self._delete_marker(origin.gid)
+                return True
+            gate.close()  # other transactions may have taken the locks that the lost one had
+        self._lost_epoch = origin.epoch
         return False
+
+    def _delete_marker(self, gid: str) -> None:
+        if self.cursor.defers:
+            self.merged.markers.append(gid)
+        else:
+            self.cursor.defer("DELETE FROM raftlog.markers WHERE gid = %s", [gid])
 
     @property
     def may_commit_later(self) -> bool:
@@ -206,10 +168,9 @@ class TransactionApplier(BaseApplier):
         """
         if self.cursor.is_full:
             self.end_pipelining()
-        if not self._replaced:
+        if not self.settings.are_in_session:
             self.versions.forget()
-            self._replaced = self._swap_settings(_PIPELINED | {"search_path": quoted(self.schema.project_schema)})
-        self.is_entered, self.path = True, self.schema.default_path
+        self.settings.set_for_session()
         self.notified.clear()
         self.needs_commit = False
         try:
@@ -223,42 +184,31 @@ class TransactionApplier(BaseApplier):
             raise
 
     def end_pipelining(self) -> None:
-        if self._replaced:
+        if self.settings.are_in_session:
             self.begun()
             self.cursor.deallocate()
-            self._swap_settings(dict(reversed(self._replaced.items())))
-            self._replaced = {}
-
-    def _swap_settings(self, settings: Mapping[str, str]) -> dict[str, str]:
-        rows = self.cursor.execute(_SWAP_SETTINGS, (list(settings), list(settings.values()))).fetchall()
-        return {name: before for name, before, _ in rows}
+            self.settings.reset_session()
 
     def begun(self) -> None:
+        """Call this at the start of a transaction that is not pipelined."""
         self.notified.clear()
         self.versions.forget()
-        self.is_entered = False
-
-    def enter(self) -> None:
-        """Switch to the settings for applying entries, until the transaction ends."""
-        if not self.is_entered:
-            self.cursor.execute(f"{_ENTER}; SET LOCAL search_path = {quoted(self.schema.project_schema)}".encode())
-            self.is_entered, self.path = True, self.schema.default_path
+        self.settings.are_set = False
 
     def use_path(self, schemas: str) -> None:
         """Use the origin's search path, because indexes and constraints may call functions by name."""
-        if schemas != self.path:
-            self.merged.flush()
-            self.cursor.defer(_SET_PATH, (schemas,))
-            self.path = schemas
+        if schemas != self.settings.path:
+            self.merged.flush()  # its rows were written under the earlier path
+            self.settings.set_path(schemas)
 
     def prepare(self) -> None:
-        self.enter()
+        self.settings.set_for_transaction()
         self.use_path(self.schema.default_path)
         self.schema.refresh_to(self.versions.positions().last_schema)
 
     def undo(self) -> None:
         self.cursor.execute("ROLLBACK TO raftlog_entry")
-        self.path = None
+        self.settings.path = None
         self.schema.forget()
 
     def apply_result_of(self, error: psycopg.Error) -> ApplyResult:
@@ -276,21 +226,20 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
-        begin = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
-        with transaction_block(self.cursor, begin):
+        with transaction_block(self.cursor, BEGIN_APPLY):
             self.begun()
             yield
 
 
-class _Entry:
-    """One entry that is being applied. BaseApplier uses it like a TransactionEntry."""
+class TransactionEntry(BaseEntry):
+    """One entry that is being applied. BaseEntry documents the public methods."""
 
     def __init__(self, applier: TransactionApplier, index: int, write_set: WriteSet) -> None:
         self.applier, self.index, self.write_set = applier, index, write_set
         self.cursor, self.schema, self.versions = applier.cursor, applier.schema, applier.versions
         self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
         self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
-        self._unlike_origin: list[str] = []  # those of them whose rows differ from the primary's
+        self._differing: list[str] = []  # those of them whose rows differ from the primary's
 
     def run(self) -> ApplyResult:
         write_set, origin = self.write_set, self.write_set.origin
@@ -311,13 +260,13 @@ class _Entry:
         """Raise Refused unless the transaction may commit. Returns whether this database now has its rows."""
         applier, recent = self.applier, self.versions.open()
         if origin.epoch != (recent.primary.epoch if recent.primary else 0):
-            raise Refused(ApplyStatus.CONFLICT, OLD_EPOCH)
+            raise Refused(ApplyStatus.OLD_EPOCH, "the primary has changed since the transaction began")
         if origin.gid in recent.aborted:
-            raise Refused(ApplyStatus.CONFLICT, ABORTED)
+            raise Refused(ApplyStatus.ABORTED, "the transaction was rolled back, because its commit took too long")
         if origin.command is not None:
             sql = f"DELETE FROM {self.versions.own}raftlog_commands WHERE key = %s"
             if not self.cursor.execute(sql.encode(), [origin.command.header[KEY]]).rowcount:
-                raise Refused(ApplyStatus.CONFLICT, DUPLICATE_COMMAND)
+                raise Refused(ApplyStatus.DUPLICATE_COMMAND, "its command has run already")
         self.is_certified = True
         if self._is_primary(recent.primary):
             # Without a gid, it has only notified or used sequences, and its own connection commits it.
@@ -328,7 +277,7 @@ class _Entry:
         return primary is not None and primary.node_id == self.applier.node_id
 
     def _step(self, step: Step) -> None:
-        getattr(self, _STEPS[type(step)])(step)
+        _STEPS[type(step)](self, step)
 
     def _move_sequences(self, step: SequencePositions) -> None:
         may_go_back = self.versions.open().last_data <= self.write_set.base
@@ -345,13 +294,13 @@ class _Entry:
         self.cursor.defer(notifications.SEND, [list(column) for column in zip(*step.sent, strict=True)])
         self.applier.notified.update(step.sent)
 
-    def _store(self, step: Fragment) -> None:
+    def _store_fragment(self, step: Fragment) -> None:
         self.applier.fragments.store(step, self.applier.log_time)
 
-    def _establish(self, step: Checksum) -> None:
+    def _complete_fingerprint(self, step: Checksum) -> None:
         self.versions.establish(step.table, Remainder(step.since, step.sum))
 
-    def _upkeep(self, step: UpkeepStatement) -> None:
+    def _queue_upkeep(self, step: UpkeepStatement) -> None:
         self.applier.upkeep.append(step)
 
     # The primary
@@ -400,15 +349,12 @@ class _Entry:
 
     # Statements
 
-    def _statement(self, step: Statement) -> None:
+    def _run_statement(self, step: Statement) -> None:
         with confinement.runner(self.cursor, step) as execute:
             self.cursor.execute(_AS_WHEN_IT_RAN)
-            set_all(self.cursor, step.settings)
-            self.applier.is_entered = None  # the settings for entries are off now, but undo() would restore them
+            self.applier.settings.switch_to_origin(step.settings)
             check_constraints.run_statement(self.cursor, step.sql, execute)
-            self.cursor.execute(_ENTER.encode())
-        # Keep the statement's search path, because rows of the tables that it altered may be rewritten.
-        self.applier.is_entered, self.applier.path = True, None
+            self.applier.settings.switch_back()
         self.cursor.execute("SELECT raftlog.install()")
         rewriting.rewrite_definitions(self.cursor)
         self.schema.forget()
@@ -416,14 +362,12 @@ class _Entry:
     def _replay(self, step: Replay) -> None:
         if (table_schema := self.schema.find(step.table)) is None:
             raise Refused(ApplyStatus.CONFLICT, f"table {step.table} is missing", (step.table, ()))
-        check_constraints.write_rows(self.cursor, table_schema.oid, partial(self._run_large, table_schema, step))
+        check_constraints.write_rows(self.cursor, table_schema.oid, partial(self._run_with_proof, table_schema, step))
 
-    def _run_large(self, table_schema: PostgreSQLTable, step: Replay) -> None:
-        set_all(self.cursor, step.settings)
-        self.applier.is_entered = None
+    def _run_with_proof(self, table_schema: PostgreSQLTable, step: Replay) -> None:
+        self.applier.settings.switch_to_origin(step.settings)
         proof = run_proved(self.cursor, table_schema, step)
-        self.cursor.execute(_ENTER.encode())
-        self.applier.is_entered, self.applier.path = True, None
+        self.applier.settings.switch_back()
         if proof != (step.count, step.checksum):
             reason = f"a statement changes other rows of table {step.table} than it did on the primary"
             raise Refused(ApplyStatus.CONFLICT, reason, (step.table, ()))
@@ -438,20 +382,33 @@ class _Entry:
         for name in origin.replayed:
             versions.leave_unhashed(name, index)
         for altered in self.write_set.altered:
-            name, fingerprint, unhashed = altered.table, altered.sum or EMPTY, 0
-            if altered.sum is None:
-                found = versions.table(name)
-                fingerprint, unhashed = (found.fingerprint, found.unhashed) if altered.is_unchanged else (EMPTY, index)
-            elif not has_rows and (fingerprint := adopt(self.applier.rows, altered)) != altered.sum:
-                self._unlike_origin += [name] * (name not in origin.views)
-            if name not in origin.views:
-                self._altered[name] = fingerprint
-                versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
+            self._record_altered(altered, is_view=altered.table in origin.views, has_rows=has_rows)
         versions.open().last_data = index
         if self.write_set.is_schema:
             versions.open().last_schema = index
             if not has_rows or self.applier.has_rows:
                 self.cursor.execute(f"SET CONSTRAINTS ALL IMMEDIATE; {SCHEMA_CHANGES}".encode())
+
+    def _record_altered(self, altered: Altered, *, is_view: bool, has_rows: bool) -> None:
+        """Make an altered table's rows equal to the primary's, if the entry has those, and set its versions."""
+        name = altered.table
+        unhashed = 0
+        if altered.sum is not None:
+            fingerprint = (altered.sum or EMPTY) if has_rows else adopt(self.applier.rows, altered)
+            if not (has_rows or is_view) and fingerprint != altered.sum:
+                self._differing.append(name)
+        elif altered.is_unchanged:
+            earlier = self.versions.table(name)
+            fingerprint = earlier.fingerprint
+            unhashed = earlier.unhashed
+        else:  # the primary has not read its rows, so the background scan must
+            fingerprint = EMPTY
+            unhashed = self.index
+
+        if not is_view:  # a materialized view has no versions
+            self._altered[name] = fingerprint
+            index = self.index
+            self.versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
 
     def finish(self) -> tuple[bytes, list[Group]]:
         self.versions.end_entry(self.index)
@@ -461,12 +418,30 @@ class _Entry:
         return encode_differences(origin.differences | self._altered), _decode_groups(origin.changes)
 
     def other_rows(self) -> Unexplained | None:
-        tables = ", ".join(self._unlike_origin)
+        tables = ", ".join(self._differing)
         reason = f"the rows of {tables} differ from those on the primary"
-        return Unexplained(tables, None, reason, is_refusal=True) if tables else None
+        return Unexplained(tables, None, reason, is_refusal=True) if self._differing else None
 
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
         """The primary has accepted the transaction, so no entry explains why this host does not."""
         tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
         table, key = row or (tables, None)
         return Unexplained(table, key, reason) if self.is_certified else None
+
+
+# The type of a step -> the method that applies it.
+_STEPS: Final[dict[type, Callable[[TransactionEntry, Any], None]]] = {
+    Inserts: TransactionEntry._write_rows,
+    Updates: TransactionEntry._write_rows,
+    Deletes: TransactionEntry._write_rows,
+    SequencePositions: TransactionEntry._move_sequences,
+    SearchPath: TransactionEntry._use_path,
+    Notifications: TransactionEntry._notify,
+    Statement: TransactionEntry._run_statement,
+    Replay: TransactionEntry._replay,
+    Primary: TransactionEntry._change_primary,
+    Abort: TransactionEntry._abort,
+    Fragment: TransactionEntry._store_fragment,
+    Checksum: TransactionEntry._complete_fingerprint,
+    UpkeepStatement: TransactionEntry._queue_upkeep,
+}

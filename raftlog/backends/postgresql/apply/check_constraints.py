@@ -101,7 +101,7 @@ class ConstraintName(NamedTuple):
 
 
 class Constraint(NamedTuple):
-    """A row of _CONSTRAINTS."""
+    """What is needed to add a constraint again."""
 
     named: ConstraintName
     definition: str

@@ -1,6 +1,6 @@
 """Keeps a repeated statement from gaining the privileges of the node's role (rule: roles).
 
-SET ROLE alone does not confine a statement, because its code can run RESET ROLE. Inside a SECURITY DEFINER function,
+By itself, SET ROLE does not confine a statement, because its code can run RESET ROLE. Inside a SECURITY DEFINER function,
 PostgreSQL forbids that. A statement of another login therefore runs in such a function, which its role owns and which
 exists only for that moment.
 
@@ -24,7 +24,7 @@ _FUNCTION: Final = "raftlog.run_confined"
 # It has no search_path of its own, because the statement needs that of its origin. EXECUTE rejects a text that ends
 # with SELECT INTO, and a cursor that stayed open would run the rest of its query as the node.
 _CREATE: Final = f"""
-CREATE FUNCTION {_FUNCTION}(statement text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS $$
+CREATE FUNCTION raftlog.run_confined(statement text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS $$
 BEGIN
     EXECUTE pg_catalog.concat(statement, E'\\n; CLOSE ALL');
 END $$"""

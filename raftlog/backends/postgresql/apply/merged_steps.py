@@ -1,7 +1,7 @@
 """Merges the steps of a batch's entries, so that each table needs only a few statements (rule: predicted results).
 
 No trigger fires and no foreign key is checked where rows are repeated, so the order between tables does not matter.
-Within a table, inserts can precede updates of different rows that leave unique columns alone. Any other step is
+Within a table, inserts can precede updates of different rows that change no unique column. Any other step is
 written after what has been collected for its table.
 
 This runs in the connection's thread, inside Pipeline.transaction().
@@ -10,7 +10,7 @@ This runs in the connection's thread, inside Pipeline.transaction().
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
@@ -19,7 +19,13 @@ from raftlog.backends.postgresql.capture import sequences
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
 
-_Move = tuple[int, bool, bool]  # a sequence's last value, is_called, and whether it may go back
+
+class _Move(NamedTuple):
+    """A new position of a sequence."""
+
+    last: int
+    is_called: bool
+    may_go_back: bool
 
 
 @dataclass
@@ -61,7 +67,7 @@ class MergedSteps:
     def move_sequence(self, name: str, last: int, is_called: bool, may_go_back: bool) -> None:
         if may_go_back:  # it overrides the earlier ones
             self._moves.pop(name, None)
-        self._moves.setdefault(name, []).append((last, is_called, may_go_back))
+        self._moves.setdefault(name, []).append(_Move(last, is_called, may_go_back))
 
     def flush(self) -> None:
         for table in list(self._tables):
@@ -81,7 +87,9 @@ class MergedSteps:
                 writer.write(step)
 
     def _steps_of(self, table: PostgreSQLTable) -> _TableSteps:
-        return self._tables.get(table) or self._tables.setdefault(table, _TableSteps())
+        if table not in self._tables:
+            self._tables[table] = _TableSteps()
+        return self._tables[table]
 
     def _writer(self, table: PostgreSQLTable) -> RowWriter:
         return RowWriter(self._cursor, self._rows, table, may_differ=False)
@@ -93,14 +101,13 @@ def _is_complete(table: PostgreSQLTable, step: Updates) -> bool:
     has_columns = bool(step.columns) and all(0 <= position < len(table.columns) for position in step.columns)
     if not has_columns or any(len(row) != width for row in step.rows):
         return False
-    return all(value is None or type(value) is str for old in step.old for value in old) and carries_old_rows(
-        table, step
-    )
+    has_only_text = all(value is None or type(value) is str for old in step.old for value in old)
+    return has_only_text and carries_old_rows(table, step)
 
 
 def _decisive(moves: list[_Move]) -> list[_Move]:
     """Return the moves that decide where a sequence ends up, whether it ascends, descends or cycles."""
     positions = range(len(moves))
-    highest = max(positions, key=lambda at: (moves[at][0], moves[at][1]))
-    lowest = max(positions, key=lambda at: (-moves[at][0], moves[at][1]))
+    highest = max(positions, key=lambda at: (moves[at].last, moves[at].is_called))
+    lowest = max(positions, key=lambda at: (-moves[at].last, moves[at].is_called))
     return [moves[at] for at in sorted({0, highest, lowest, len(moves) - 1})]

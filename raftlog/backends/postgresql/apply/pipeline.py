@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
 import psycopg
-from psycopg.errors import error_from_result
+from psycopg.errors import LockNotAvailable, error_from_result
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
@@ -26,10 +26,18 @@ from raftlog.apply.port import Mode, RetryBatch
 MAX_MESSAGE: Final = 1 << 20  # characters, beyond which the deferred statements are sent
 MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server
 
-# What precedes and follows a statement, so that it fails unless it has the predicted result.
-_Prediction = tuple[str, str]
-SUCCEEDS: Final = "", ""
-CHANGES_A_ROW: Final = "WITH done AS (", " RETURNING 1) SELECT raftlog.mispredicted() FROM done HAVING count(*) <> 1"
+
+class Prediction(NamedTuple):
+    """The SQL around a statement that makes it fail unless it has the predicted result."""
+
+    before: str
+    after: str
+
+
+SUCCEEDS: Final = Prediction("", "")
+CHANGES_A_ROW: Final = Prediction(
+    "WITH done AS (", " RETURNING 1) SELECT raftlog.mispredicted() FROM done HAVING count(*) <> 1"
+)
 
 _PREPARED: Final = r"SELECT name FROM pg_prepared_statements WHERE name LIKE 'raftlog\_%'"
 
@@ -44,13 +52,17 @@ def _literal(value: Any) -> str:
 def _text(value: Any) -> str:
     if isinstance(value, bytes):
         return "\\x" + value.hex()
-    return f"{{{','.join(map(_element, value))}}}" if isinstance(value, list) else str(value)
+    if isinstance(value, list):
+        return "{" + ",".join(map(_element, value)) + "}"
+    return str(value)
 
 
 def _element(value: Any) -> str:
     if type(value) is int:
         return str(value)
-    return "NULL" if value is None else '"' + _text(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
+    if value is None:
+        return "NULL"
+    return '"' + _text(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 class Pipeline(psycopg.Cursor[Any]):
@@ -61,7 +73,7 @@ class Pipeline(psycopg.Cursor[Any]):
         self.defers = False  # whether transaction() is open
         self._deferred: list[str] = []
         self._size = 0
-        self._names: dict[tuple[str, _Prediction], str] = {}  # of the prepared statements, until deallocate()
+        self._names: dict[tuple[str, Prediction], str] = {}  # of the prepared statements, until deallocate()
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -77,7 +89,7 @@ class Pipeline(psycopg.Cursor[Any]):
                 with suppress(psycopg.OperationalError):  # the next statement reports a lost connection
                     self.execute("ROLLBACK")
 
-    def defer(self, sql: str, parameters: Sequence[Any], prediction: _Prediction = SUCCEEDS) -> None:
+    def defer(self, sql: str, parameters: Sequence[Any], prediction: Prediction = SUCCEEDS) -> None:
         """Run a statement whose result is not needed. Only inside transaction() may it have a `prediction`."""
         if not self.defers:
             assert prediction is SUCCEEDS
@@ -90,13 +102,14 @@ class Pipeline(psycopg.Cursor[Any]):
         if self._size > MAX_MESSAGE:
             self._send()
 
-    def _prepare(self, sql: str, count: int, prediction: _Prediction) -> str:
+    def _prepare(self, sql: str, count: int, prediction: Prediction) -> str:
         try:
             numbered = sql.replace("%b::", "%s::") % tuple(f"${number + 1}" for number in range(count))
         except (TypeError, ValueError) as error:  # the entry's result is whatever psycopg makes of this statement
             raise RetryBatch(Mode.GUARDED) from error
-        name = self._names[sql, prediction] = f"raftlog_{len(self._names)}"
-        self._deferred.append(f"PREPARE {name} AS {numbered.join(prediction)}")
+        name = f"raftlog_{len(self._names)}"
+        self._names[sql, prediction] = name
+        self._deferred.append(f"PREPARE {name} AS {prediction.before}{numbered}{prediction.after}")
         return name
 
     @property
@@ -121,7 +134,8 @@ class Pipeline(psycopg.Cursor[Any]):
         result = self.connection.pgconn.exec_(message.encode(encoding))
         if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
             error = error_from_result(result, encoding)
-            if is_refusal(error) or error.sqlstate == "55P03":  # by any of the entries so far, or lock_timeout
+            # Any of the entries so far may be the cause, which only a savepoint for each can tell.
+            if is_refusal(error) or isinstance(error, LockNotAvailable):
                 raise RetryBatch(Mode.GUARDED) from error
             raise error if error.sqlstate else psycopg.OperationalError(str(error))
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from raftlog.apply.transactions.table_schema import quoted
 from raftlog.raft.consensus.entries import KEY
 
 
@@ -17,4 +18,7 @@ def add(cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> No
     cursor.execute("INSERT INTO raftlog_commands VALUES (%s, %s, %s, %s, %s) ON CONFLICT DO NOTHING", values)
 
 
-FIRST: Final = "SELECT entry_index, term, log_time, payload FROM {}raftlog_commands ORDER BY entry_index LIMIT 64"
+def select_oldest(project_schema: str) -> str:
+    """Return the query for the next commands to run, as the fields of a batch.Entry."""
+    table = f"{quoted(project_schema)}.raftlog_commands"
+    return f"SELECT entry_index, term, log_time, payload FROM {table} ORDER BY entry_index LIMIT 64"

@@ -100,7 +100,10 @@ class RowWriter:
         by_hash = defaultdict(list)
         for stored in self._rows.find(self._table, keys):
             by_hash[row_hash(stored.image)].append(stored)
-        matches = [equal.pop() if (equal := by_hash.get(row[self._width])) else None for row in rows]
+        matches = []
+        for row in rows:
+            with_same_hash = by_hash.get(row[self._width])
+            matches.append(with_same_hash.pop() if with_same_hash else None)
         others = defaultdict(list)
         for unmatched in by_hash.values():
             for stored in unmatched:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.pooling import direct_parameters, has_pooler
+from raftlog.backends.postgresql.sessions.pooling import direct_parameters, has_pooler
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -60,7 +60,7 @@ class Unblocker(threading.Thread):
         self._pid = connection.pgconn.backend_pid
         self._parameters = parameters_of(connection)
         self._stopping = threading.Event()
-        # A new object for each open transaction; None: none is open. The connection's thread assigns it, with no lock.
+        # A new object for each open transaction, or None. The connection's thread assigns it without a lock.
         self._open: object = None
         self.timeout = BLOCKING_TIMEOUT  # likewise, for that transaction
         self._exempts_readers = exempts_readers

@@ -1,4 +1,4 @@
-"""PostgreSQL storage for row and table versions (apply/transactions/versions.py).
+"""PostgreSQL storage for table versions (apply/transactions/versions.py). Nothing is certified, so rows have none.
 
 Only one connection at a time applies entries: that of the node's apply thread or, when entries are applied inline, the
 holder of the advisory lock.
@@ -14,15 +14,8 @@ from raftlog.apply.transactions import versions
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.schema.column_types import identifier
 
-# Table -> its columns with their types. Those before `changed` are the key.
-_COLUMNS: Final = {
-    "raftlog_tables": {
-        "name": "text",
-        **dict.fromkeys(versions.TableVersions._fields, "bigint"),
-        "fingerprint": "bytea",
-    },
-    "raftlog_rows": {"name": "text", "id": "bigint", "changed": "bigint"},
-}
+# The columns of raftlog_tables after its key `name`, with their types.
+_COLUMNS: Final = dict.fromkeys(versions.TableVersions._fields, "bigint") | {"fingerprint": "bytea"}
 
 
 class Versions(versions.BaseVersions):
@@ -58,17 +51,13 @@ class Versions(versions.BaseVersions):
                 checkpoint.update(due)
         return encoded
 
-    def _write(self, sql: str, parameters: Sequence[object]) -> None:
-        self._cursor.defer(sql, parameters)
-
-    def _stored_row(self, name: str, ids: Sequence[int]) -> None:
-        """Nothing is certified on PostgreSQL, so rows have no versions."""
-
-    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
-        if rows:
-            columns = list(_COLUMNS[table])
-            key, others = ", ".join(columns[: columns.index("changed")]), columns[columns.index("changed") :]
-            arrays = ", ".join(f"%s::{kind}[]" for kind in _COLUMNS[table].values())
-            sql = f"INSERT INTO {self.own}{table} SELECT * FROM unnest({arrays}) ON CONFLICT ({key}) DO UPDATE SET "
-            sql += ", ".join(f"{column} = excluded.{column}" for column in others)
-            self._cursor.defer(sql, [list(column) for column in zip(*rows, strict=True)])
+    def _store_tables(self, rows: Sequence[tuple[Any, ...]]) -> None:
+        if not rows:
+            return
+        arrays = ", ".join(f"%s::{column_type}[]" for column_type in ["text", *_COLUMNS.values()])
+        assignments = ", ".join(f"{column} = excluded.{column}" for column in _COLUMNS)
+        self._cursor.defer(
+            f"INSERT INTO {self.own}raftlog_tables SELECT * FROM unnest({arrays}) "
+            f"ON CONFLICT (name) DO UPDATE SET {assignments}",
+            [list(column) for column in zip(*rows, strict=True)],
+        )

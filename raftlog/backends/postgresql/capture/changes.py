@@ -152,24 +152,26 @@ class Capture:
         reported: Counter[tuple[int, str]] = Counter()  # by the OID of a table, and the kind of change
         notified: dict[tuple[str, str], None] = {}  # as in PostgreSQL, a transaction sends each only once
         path_of_apply = self._schema.default_path
-        for change, about in self._with_schemas():
-            if isinstance(about, Notifications):
+        for change, subject in self._with_schemas():
+            if isinstance(subject, Notifications):
                 notified[change.before, change.after] = None
-            elif not isinstance(about, PostgreSQLTable):
+            elif not isinstance(subject, PostgreSQLTable):
                 path_of_apply = ""  # apply continues under the statement's own path
-                yield about
+                yield subject
             elif change.kind != "T":
                 reported[change.number, change.kind] += 1
-                _check_count(about, change, reported[change.number, change.kind], counts)
+                _check_count(subject, change, reported[change.number, change.kind], counts)
                 if change.path and change.path != path_of_apply:
-                    yield SearchPath(path_of_apply := change.path)
-                old = about.image(change.before) if change.before else ()
-                new = about.image(change.after) if change.after else ()
-                number = numbers.setdefault(about, len(numbers))
-                table_schemas[number] = about
+                    path_of_apply = change.path
+                    yield SearchPath(path_of_apply)
+                old = subject.image(change.before) if change.before else ()
+                new = subject.image(change.after) if change.after else ()
+                number = numbers.setdefault(subject, len(numbers))
+                table_schemas[number] = subject
                 yield _OPERATIONS[change.kind], number, old + new
         sent = list(notified)
-        yield from (Notifications(sent[start : start + _PER_STEP]) for start in range(0, len(sent), _PER_STEP))
+        for start in range(0, len(sent), _PER_STEP):
+            yield Notifications(sent[start : start + _PER_STEP])
 
     def _with_schemas(self) -> Iterator[tuple[Change, PostgreSQLTable | Note]]:
         """Yield each change, with its note or its table's schema at the time."""

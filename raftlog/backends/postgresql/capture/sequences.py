@@ -1,6 +1,6 @@
 """Replicates the positions of sequences (rule: sequences). Their values come from the primary's own sequences.
 
-An entry carries the position of each sequence that its transaction has used (effects.py), and the other hosts move
+An entry carries the position of each sequence that its transaction has used (effects.sql), and the other hosts move
 their sequences there.
 """
 

@@ -22,7 +22,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.schema.table_schema import REPLICATED
+from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED
 
 # SQLSTATEs of the triggers' messages and errors.
 CAPTURED: Final = "RL000"
@@ -134,7 +134,7 @@ BEGIN
             ('raftlog_update', 'UPDATE', '''U'', NEW.tableoid, OLD, NEW'),
             ('raftlog_delete', 'DELETE', '''D'', OLD.tableoid, OLD, OLD'),
             ('raftlog_truncate', 'TRUNCATE', '')) AS needed (name, event, arguments)
-        WHERE {REPLICATED} AND NOT EXISTS (
+        WHERE {IS_REPLICATED} AND NOT EXISTS (
             SELECT FROM pg_trigger t
             WHERE t.tgrelid = c.oid AND t.tgname = needed.name AND t.tgenabled = 'A' AND t.tgfoid = ANY (own_functions))
     LOOP

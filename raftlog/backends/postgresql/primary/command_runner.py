@@ -14,6 +14,7 @@ from django.db import Error as DatabaseError
 from django.db import connections, transaction
 from psycopg.errors import SerializationFailure
 
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.apply.applying import applying
 from raftlog.apply.batch import Entry, after_commit
 from raftlog.apply.connection import INCOMPLETE_CHANGES, refuse_close_in_commands
@@ -80,12 +81,14 @@ class CommandRunner(Component):
     @staleness.local_reads()
     def _queued(self, connection: Any) -> list[Entry]:
         with connection.cursor() as cursor:
-            interceptor = connection.local_transaction
-            if interceptor.unblocker is None:  # locks of contrib.locks must be renewed while a transaction holds a row
-                interceptor.log = interceptor.router.log = self._log
-                interceptor.unblocker = Unblocker(interceptor.connection, exempts_readers=False)
-                interceptor.unblocker.start()
-            cursor.execute(queued_commands.FIRST.format(f"{quoted(interceptor.local.schema.project_schema)}."))
+            local_transaction: Transaction = connection.local_transaction
+            if local_transaction.unblocker is None:  # the connection is new
+                local_transaction.log = self._log
+                local_transaction.router.log = self._log
+                # An application's transaction must not hold up the commands that renew the locks of contrib.locks.
+                local_transaction.unblocker = Unblocker(local_transaction.connection, exempts_readers=False)
+                local_transaction.unblocker.start()
+            cursor.execute(queued_commands.select_oldest(local_transaction.local.schema.project_schema))
             return [Entry(index, term, log_time, bytes(payload)) for index, term, log_time, payload in cursor]
 
 
@@ -108,7 +111,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
     context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
     hooks: list[Callable[[], Any]] = []
 
-    def function() -> Result:
+    def run_command() -> Result:
         # A command that closes its connection would look like an outage, and be retried forever.
         for owner in (connection, connection.connection):
             refuse_close_in_commands(owner)
@@ -119,29 +122,36 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
             applying.command = None
         if connection.needs_rollback or connection.connection.info.transaction_status.name == "INERROR":
             raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
-        hooks[:], connection.run_on_commit = [hook[1] for hook in connection.run_on_commit], []
+        hooks[:] = [hook for _, hook, _ in connection.run_on_commit]
+        connection.run_on_commit = []
         return result
 
     def commit(result_of: Callable[[], Result]) -> None:
         with transaction.atomic(using=connection.alias):
-            interceptor = connection.local_transaction
-            with connection.wrap_database_errors, interceptor.request():
-                schema = interceptor.local.schema
-                tables = ", ".join(map(schema.sql_name, schema.table_names())) if locks_tables else ""
-                interceptor.ensure_open(writes=True, modes="ISOLATION LEVEL REPEATABLE READ, READ WRITE")
-                if interceptor.unblocker is not None:
-                    interceptor.unblocker.begun()
-                if tables:
-                    interceptor.execute_internally(_LOCK.format(tables))
-            interceptor.command = CommandResult(entry.payload[:HEADER_BYTES], command.name, *result_of())
+            with connection.wrap_database_errors:
+                _begin(connection.local_transaction, locks_tables=locks_tables)
+            result = result_of()
+            header = entry.payload[:HEADER_BYTES]
+            connection.local_transaction.current.command = CommandResult(header, command.name, *result)
 
     try:
-        commit(function)
+        commit(run_command)
     except BaseException as error:  # noqa: BLE001  (it is recorded, or raised again)
         failure = _failure(connection, command, entry, error)
         commit(lambda: Result(FAILED, entry.index, encode_failure(failure, command.raises)))
     else:
         after_commit(entry.index, hooks, [context], lambda: True)
+
+
+def _begin(local_transaction: Transaction, *, locks_tables: bool) -> None:
+    with local_transaction.request():
+        schema = local_transaction.local.schema
+        tables = ", ".join(map(schema.sql_name, schema.table_names())) if locks_tables else ""
+        local_transaction.ensure_open(writes=True, modes="ISOLATION LEVEL REPEATABLE READ, READ WRITE")
+        if local_transaction.unblocker is not None:
+            local_transaction.unblocker.begun()
+        if tables:
+            local_transaction.execute_internally(_LOCK.format(tables))
 
 
 def _failure(connection: Any, command: Any, entry: Entry, error: BaseException) -> BaseException:

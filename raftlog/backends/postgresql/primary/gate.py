@@ -33,14 +33,14 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.apply")
 
 BEHIND: Final = "RL003"  # the SQLSTATE with which the server admits no transaction for now
-CUT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
+CONSISTENT_TIMEOUT: Final = 30.0  # seconds to wait for a moment without markers
 FINISH_TIMEOUT: Final = 2.0  # seconds in which a node that applies its log finishes a commit
-UNPREPARED: Final = "-unprepared"  # ends the gid of such a transaction
+UNPREPARED: Final = "-unprepared"  # ends the gid of a transaction that cannot be prepared
 # A reader that waits for a moment without markers notifies this channel at this interval, in seconds. The node then
 # deletes each marker at once, for twice as long.
 _READER_CHANNEL: Final = "raftlog_reader_waits"
 _READER_INTERVAL: Final = 0.1
-_NEVER_VISIBLE: Final = 2**62  # an xid
+_NEVER_VISIBLE: Final = 2**62  # an xid that no snapshot shows
 LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advisory locks
 _UNPREPARED_LOCK: Final = LOCK_CLASS << 32
 # The project's role may lack privileges, and its settings must not affect raftlog's own statements.
@@ -134,7 +134,7 @@ BEGIN
         PERFORM setval('raftlog.unprepared', pg_current_xact_id()::text::bigint);
     END IF;
 END $$""",
-    # Locks the gate for a single write, and checks what its message assumes (single_write.py).
+    # Locks the gate for a single write, and checks what its message assumes (execution/single_write.py).
     f"""CREATE OR REPLACE FUNCTION raftlog.admit(epoch bigint, schema_version bigint) RETURNS void {OPTIONS} AS $$
 BEGIN
     EXECUTE 'LOCK raftlog.gate_' || epoch || ' IN ACCESS SHARE MODE';
@@ -201,6 +201,11 @@ END $$"""
     return (*_OBJECTS, enter)
 
 
+def is_prepared(gid: str) -> bool:
+    """Return False for a transaction that PostgreSQL cannot prepare, and that waits for the node instead."""
+    return not gid.endswith(UNPREPARED)
+
+
 def table_of(epoch: int) -> str:
     return f"raftlog.gate_{epoch}"
 
@@ -213,7 +218,7 @@ def awaiting_end(gid: str, seconds: float = 0.0) -> str:
 
 def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
     """Begin a read-only transaction whose rows are exactly those of its applied index. Raises psycopg.Error."""
-    deadline = clock.monotonic() + CUT_TIMEOUT
+    deadline = clock.monotonic() + CONSISTENT_TIMEOUT
     ((has_markers, metadata),) = execute(_OWN_TABLES).fetchall()
     # Installing a snapshot replaces all tables, and the new ones look empty to an older MVCC snapshot. This lock is
     # taken before the MVCC snapshot, and keeps an installation from committing after it.
@@ -327,11 +332,12 @@ class Gate:
                 self._run("SELECT pg_terminate_backend(%s)", pid)
             except errors.InsufficientPrivilege as error:
                 exempt.add(pid)
+                reason = error.diag.message_primary
                 logger.warning(
                     "database process %d keeps its locks on this server, although the primary has changed: %s. To have "
                     "such sessions ended, run `GRANT pg_signal_backend TO` the node's role",
                     pid,
-                    reason := error.diag.message_primary,
+                    reason,
                     extra=log_fields("session_not_ended", about=f"process {pid}", reason=str(reason)),
                 )
         return bool(holders - exempt)
@@ -347,10 +353,10 @@ class Gate:
 
     def commit(self, gid: str, *, changes_schema: bool) -> bool:
         """Commit a transaction, unless that has been done. Returns False if the server has lost it."""
-        if changes_schema:  # until it is done, no connection uses its cache
+        if changes_schema:  # no connection may use its cached catalog until the commit is done
             self._run("SELECT setval('raftlog.schema_xid', %s)", _NEVER_VISIBLE)
         try:
-            if not gid.endswith(UNPREPARED):
+            if is_prepared(gid):
                 with suppress(errors.UndefinedObject, errors.FeatureNotSupported):
                     self._finish("COMMIT", gid)
                     return True

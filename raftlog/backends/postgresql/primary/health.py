@@ -10,7 +10,7 @@ from typing import Any, Final
 from django.db import connections
 
 from raftlog.apply.transactions.write_set import Primary
-from raftlog.backends.postgresql import pooling
+from raftlog.backends.postgresql.sessions import pooling
 from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
 from raftlog.backends.postgresql.primary.probe import TIMEOUT, Failure, try_commit
 from raftlog.conf import Settings
@@ -26,7 +26,7 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.node")
 
 PROBE_REQUEST: Final = "probe_servers"
-REPORT_REQUEST: Final = "report_commit_failure"  # primary_review.py answers it
+REPORT_REQUEST: Final = "report_commit_failure"  # review.py answers it
 
 INTERVAL: Final = 2.0  # seconds between probes
 FAILING_INTERVAL: Final = 0.5  # the same after one has failed
@@ -48,7 +48,8 @@ class PrimaryProbe(Component):
 
     def status(self) -> dict[str, Any]:
         failure, primary = self._failure, self._keeper.primary
-        return {"commit_failure": failure if failure and primary and failure.server == primary.node_id else None}
+        is_current = failure is not None and primary is not None and failure.server == primary.node_id
+        return {"commit_failure": failure if is_current else None}
 
     @request(PROBE_REQUEST)
     def _probe_servers(self, arguments: dict[str, Any]) -> dict[str, str]:

@@ -19,10 +19,10 @@ from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import decode_recent
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Abort, Primary, WriteSet, encode_write_set
-from raftlog.backends.postgresql.pooling import node_parameters, published_address
+from raftlog.backends.postgresql.sessions.pooling import node_parameters, published_address
 from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.schema.setup import own_schema
-from raftlog.backends.postgresql.watched import WatchedConnection
+from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
@@ -63,16 +63,19 @@ class PrimaryKeeper(Component):
         self._gate: Gate | None = None  # on that connection
         self._own = ""  # the schema of raftlog's tables
         self._problem = ""
-        self._leads_since = 0, 0.0  # the last term in which it was ready to take over, and when that began
+        self._ready_term = 0  # the last term in which this node was ready to take over
+        self._ready_at = 0.0  # when that began
         self._drain_at = 0.0  # the earliest time for the next attempt to drain, because new transactions run in between
         self.add_thread("primary", self._main)
 
     @property
     def is_primary(self) -> bool:
-        return (primary := self.primary) is not None and primary.node_id == self._node_id
+        primary = self.primary  # another thread may replace it
+        return primary is not None and primary.node_id == self._node_id
 
     def status(self) -> dict[str, Any]:
-        return {"primary": self.primary and msgspec.structs.asdict(self.primary)}
+        primary = self.primary
+        return {"primary": None if primary is None else msgspec.structs.asdict(primary)}
 
     def hand_over(self, timeout: float) -> None:
         """Before the node stops, wait until another member is the primary, because open transactions need this one."""
@@ -131,24 +134,32 @@ class PrimaryKeeper(Component):
     def _disconnect(self) -> None:
         if self._connection is not None:
             self._connection.close()
-            self._connection = self._gate = None
+            self._connection = None
+            self._gate = None
 
     def _restart_timeout(self) -> None:
         if self._connection is not None:
             self._connection.expire_in(SERVER_TIMEOUT)
 
-    def _check(self) -> bool:
-        """Do what is due. Returns whether the primary is about to change."""
+    def _ensure_connected(self) -> Gate:
         self._restart_timeout()
         if self._gate is None:
-            connection = self._connection = self._connect()
+            self._connection = self._connect()
             self._restart_timeout()
-            self._gate, self._own = Gate(connection), quoted(own_schema(connection.cursor()))
-        gate, before = self._gate, self.primary
+            gate = Gate(self._connection)
+            self._own = quoted(own_schema(self._connection.cursor()))
+            self._gate = gate
+        return self._gate
+
+    def _check(self) -> bool:
+        """Do what is due. Returns whether the primary is about to change."""
+        gate = self._ensure_connected()
         sql = f"SELECT versions FROM {self._own}.raftlog_appliedindex {CURRENT_ROW}"
         ((versions,),) = gate.connection.execute(sql.encode())
         recent = decode_recent(versions)
-        self.primary = primary = recent.primary
+        before = self.primary
+        primary = recent.primary
+        self.primary = primary
         if primary != before:
             self.on_change()
         is_open = False
@@ -159,11 +170,12 @@ class PrimaryKeeper(Component):
         with self._state.monitor:
             raft = self._state.raft
             is_ready, term = _is_ready(raft), raft.current_term
-            is_changing = raft.leader_id not in ("", primary and primary.node_id)
+            is_changing = bool(raft.leader_id) and (primary is None or raft.leader_id != primary.node_id)
         if not is_ready or (is_open and len(recent.aborted) <= MAX_ABORTED):
             return is_changing and self._state.raft.leadership is not None
-        if self._leads_since[0] != term:
-            self._leads_since = term, clock.monotonic()
+        if self._ready_term != term:
+            self._ready_term = term
+            self._ready_at = clock.monotonic()
         if primary is None or self._is_drained(primary, gate, is_open=is_open):
             step = Primary(self._node_id, self._address, primary.epoch if primary else 0)
             if self._propose(step, CHANGES_PRIMARY):
@@ -178,12 +190,12 @@ class PrimaryKeeper(Component):
         if self.is_primary:
             is_drained = not is_open or gate.drain(DRAIN_TIME)
         elif not self._has_answered(primary.node_id):
-            return now > self._leads_since[1] + ANSWER_TIME
+            return now > self._ready_at + ANSWER_TIME
         else:
             is_drained = True
             with suppress(RaftlogError, OSError):
                 is_drained = self._ask(primary.node_id, "drain_primary", {}, DRAIN_TIME + 1.0)
-            is_drained |= now > self._leads_since[1] + DRAIN_LIMIT
+            is_drained |= now > self._ready_at + DRAIN_LIMIT
         self._drain_at = 0.0 if is_drained else clock.monotonic() + DRAIN_PAUSE
         return is_drained
 

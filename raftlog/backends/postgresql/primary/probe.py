@@ -17,7 +17,7 @@ from psycopg import errors
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.primary import gate
-from raftlog.backends.postgresql.watched import WatchedConnection
+from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 
 TIMEOUT: Final = 2  # seconds to connect, and again to commit
 APPLICATION_NAME: Final = "raftlog probe"

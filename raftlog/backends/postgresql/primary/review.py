@@ -1,8 +1,8 @@
 """Moves leadership away from a host on whose server a majority cannot commit (rule: primary health).
 
-When a member reports that it cannot commit (primary_probe.py), the leader has every voter probe every voter's server.
+When a member reports that it cannot commit (health.py), the leader has every voter probe every voter's server.
 If its own fails for a majority and another's works for one, it hands over to that voter, which then makes itself the
-primary (primary.py). The old leader stays ineligible until a majority can commit on its server again.
+primary (keeper.py). The old leader stays ineligible until a majority can commit on its server again.
 """
 
 from __future__ import annotations

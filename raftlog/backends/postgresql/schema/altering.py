@@ -21,14 +21,14 @@ from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Altered
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import ENTER_CANONICAL
-from raftlog.backends.postgresql.schema.table_schema import WITH_ROWS
-from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
+from raftlog.backends.postgresql.schema.table_schema import HAS_ROWS, PostgreSQLTable
+from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.replayable import computes
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.tokens import Words, postgresql_tokens
 
-# It locks no table, so it does not wait for another migration.
+# The OID and the _TableState of each table and materialized view. It locks no table, so it does not wait for another migration.
 _STATES: Final = f"""
 SELECT c.oid::bigint, n.nspname, c.relname, c.relnatts, c.relfilenode, pg_stat_get_xact_tuples_inserted(c.oid)
         + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid),
@@ -39,12 +39,12 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
         coalesce(array_agg(e.oid || e.enumlabel) FILTER (WHERE e.oid IS NOT NULL), '{{}}'),
         coalesce(bool_or(b.typtype = 'c' OR b.typname LIKE 'reg%'), false)
     FROM pg_attribute a
-    CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) t  -- or it is scanned for each table
+    CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) t  -- Without OFFSET 0, pg_type would be scanned for each table.
     JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
                                    ELSE t.oid END
     LEFT JOIN pg_enum e ON e.enumtypid = b.oid
     WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped) AS columns
-WHERE {WITH_ROWS}"""
+WHERE {HAS_ROWS}"""
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 _ADDED: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
 _SEES_ALL_ROWS: Final = """
@@ -62,8 +62,8 @@ _SNAPSHOT_REFUSAL: Final = (
 )
 
 
-class _State(NamedTuple):
-    """A row of _STATES."""
+class _TableState(NamedTuple):
+    """What the catalog and the statistics show about a table."""
 
     schema: str
     table: str
@@ -95,7 +95,9 @@ class Altering:
         """Wrap a schema statement."""
         before, words = self._states(), Words(postgresql_tokens(sql))
         yield
-        after, filled, reshaped = self._states(), set(), set()
+        after = self._states()
+        filled: set[int] = set()
+        reshaped: set[int] = set()
         for oid, old in before.items():
             if (new := after.get(oid)) is None:
                 self._old_names.setdefault(oid, self._name(old))
@@ -122,20 +124,22 @@ class Altering:
         self._changed.add(oid)
         self._computed[oid] = 0
 
-    def _note_rows(self, words: Words, before: dict[int, _State], filled: set[int], reshaped: set[int]) -> None:
+    def _note_rows(self, words: Words, before: dict[int, _TableState], filled: set[int], reshaped: set[int]) -> None:
         """A statement has written rows into the tables `filled`, and changed the columns of those in `reshaped`."""
         self._changed |= filled | reshaped
         suspects = filled if self._computed else set()  # their rows may stem from values that were computed earlier
         if (filled or reshaped) and self._computes(words):
             suspects = filled | reshaped
+        if not suspects:
+            return
         only_adds = words[0] == "ALTER" and not words.has(("USING", "TYPE", "EXPRESSION"))
-        for (oid,) in query(self._cursor, _NOT_EMPTY, list(suspects)) if suspects else ():
+        for (oid,) in query(self._cursor, _NOT_EMPTY, list(suspects)):
             width = before[oid].width if only_adds and oid in before else 0
             self._computed[oid] = min(width, self._computed.get(oid, width))
 
     def describe(self, *, has_snapshot: bool) -> tuple[list[Altered], list[str]]:
         """Return WriteSet.altered and Origin.views. Call this last, because it changes the transaction's settings."""
-        self._session.run(ENTER_CANONICAL)
+        self._session.run(SET_CANONICAL)
         self._schema.forget()
         states, rows = self._states(), TableRows(self._cursor, self._schema)
         existing = {self._name(state) for state in states.values()}
@@ -144,13 +148,14 @@ class Altering:
         for oid, old_name in sorted(self._old_names.items()):
             if oid not in states or not states[oid].is_locked:  # a rollback to a savepoint has undone the change
                 continue
-            table = self._schema.table(name := self._name(states[oid]))
-            views += [name] * table.is_view
+            name = self._name(states[oid])
+            table = self._schema.table(name)
+            if table.is_view:
+                views.append(name)
             if oid in self._computed:
                 if has_snapshot and old_name and not table.is_view:
                     raise NotReplicable(_SNAPSHOT_REFUSAL.format(name))
-                added = [table.positions.get(each) for (each,) in query(self._cursor, _ADDED, oid, self._computed[oid])]
-                columns = [at for at in added if at is not None] if self._computed[oid] else None
+                columns = self._computed_columns(table)
                 with self._all_rows_visible(oid, name):
                     altered.append(KeptTable(rows, name).computed(columns))
             elif name == old_name and oid not in self._changed:
@@ -160,6 +165,14 @@ class Altering:
             else:
                 altered.append(Altered(name, None))
         return altered, views
+
+    def _computed_columns(self, table: PostgreSQLTable) -> list[int] | None:
+        """Return the positions of the columns whose values may differ between hosts, or None if any may."""
+        unaffected = self._computed[table.oid]
+        added = [name for (name,) in query(self._cursor, _ADDED, table.oid, unaffected)]
+        if not unaffected:
+            return None
+        return [table.positions[name] for name in added if name in table.positions]
 
     def _sees_all_rows(self, oid: int) -> bool:
         return bool(query(self._cursor, _SEES_ALL_ROWS, oid))
@@ -179,17 +192,18 @@ class Altering:
         yield
         self._session.run("ROLLBACK TO raftlog_rows; RELEASE raftlog_rows")
 
-    def _states(self) -> dict[int, _State]:
-        return {oid: _State(*state) for oid, *state in query(self._cursor, _STATES)}
+    def _states(self) -> dict[int, _TableState]:
+        return {oid: _TableState(*state) for oid, *state in query(self._cursor, _STATES)}
 
-    def _name(self, state: _State) -> str:
+    def _name(self, state: _TableState) -> str:
         return self._schema.name(state.schema, state.table)
 
-    def _lock(self, state: _State) -> None:
-        if not query(self._cursor, "SELECT FROM pg_matviews WHERE (schemaname, matviewname) = (%s, %s)", *state[:2]):
+    def _lock(self, state: _TableState) -> None:
+        sql = "SELECT FROM pg_matviews WHERE (schemaname, matviewname) = (%s, %s)"
+        if not query(self._cursor, sql, state.schema, state.table):  # LOCK refuses a materialized view
             self._session.run(f"LOCK ONLY {self._schema.sql_name(self._name(state))} IN SHARE ROW EXCLUSIVE MODE")
 
     def _computes(self, words: Words) -> bool:
-        """An event trigger may do anything."""
+        """Return whether a statement may store values that differ between hosts. With an event trigger, any may."""
         has_triggers = query(self._cursor, "SELECT 1 FROM pg_event_trigger WHERE evtenabled <> 'D'")
         return (words[0], words[1]) != ("ALTER", "TABLE") or bool(has_triggers) or computes(self._cursor, words)

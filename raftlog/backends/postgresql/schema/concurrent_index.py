@@ -20,7 +20,7 @@ from psycopg.sql import SQL, Literal
 
 from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
 from raftlog.backends.postgresql.schema.computed import UNFINISHED_INDEX
-from raftlog.backends.postgresql.sql.statements import replayable
+from raftlog.backends.postgresql.sql.statements import without_concurrently
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
@@ -33,23 +33,36 @@ logger = logging.getLogger("raftlog.apply")
 REQUEST: Final = "build_index"
 BUILDING: Final = "building"  # a node's answer. Otherwise it is "" or the reason why the node has no index
 ASK_TIMEOUT: Final = 30.0  # seconds for this host's node to ask all others
-FIRST_PAUSE, LAST_PAUSE = 0.05, 1.0  # seconds between requests
+FIRST_PAUSE: Final = 0.05  # seconds between requests, which grow to LAST_PAUSE
+LAST_PAUSE: Final = 1.0
+_NOT_PLAIN_DROP: Final = "it is not a plain DROP of an index that enforces nothing"
 _UNFINISHED: Final = f"""
 SELECT oid::regclass::text FROM pg_class WHERE relkind = 'i' AND starts_with(relname, '{UNFINISHED_INDEX}')"""
+# Whether a name is taken in the schema of a table. Parameters: the name and the table.
 _EXISTS: Final = """
 SELECT FROM pg_class WHERE relname = %s
     AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = %s::regclass)"""
+# The schema of an index, and whether it enforces something or is partitioned, so that dropping it needs a lock.
 _TO_DROP: Final = """
 SELECT relnamespace::regnamespace::text, indisunique OR indisexclusion OR relkind <> 'i'
 FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE c.oid = to_regclass(%s)"""
+# The body of a DO that renames the index that a node has built, or else builds it. A template for psycopg.sql.SQL.
 # The node may drop the index at any time, but not once it has been renamed.
-_ADOPT: Final = SQL("""DECLARE built oid; old text;
+_ADOPT: Final = """DECLARE
+    built oid;
+    old text;
 BEGIN
-    SELECT c.oid, c.oid::regclass::text INTO built, old FROM pg_class c JOIN pg_index i ON i.indexrelid = c.oid
+    SELECT c.oid, c.oid::regclass::text INTO built, old
+    FROM pg_class c
+    JOIN pg_index i ON i.indexrelid = c.oid
     WHERE c.relname = {temporary} AND i.indisvalid;
-    IF FOUND THEN EXECUTE 'ALTER INDEX IF EXISTS ' || old || ' RENAME TO ' || {name}; END IF;
-    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = built) THEN EXECUTE {create}; END IF;
-END""")
+    IF FOUND THEN
+        EXECUTE 'ALTER INDEX IF EXISTS ' || old || ' RENAME TO ' || {name};
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = built) THEN
+        EXECUTE {create};
+    END IF;
+END"""
 
 
 class Build(msgspec.Struct, frozen=True):
@@ -62,24 +75,23 @@ class Build(msgspec.Struct, frozen=True):
 
 
 class ConcurrentIndex:
-    """A statement with CONCURRENTLY. If `obstacle` is set, it says why the statement has to lock its table."""
+    """A statement with CONCURRENTLY. If `reason_to_lock` is set, it says why the statement has to lock its table."""
 
     def __init__(self, sql: str) -> None:
         self._sql = sql
         self._temporary = UNFINISHED_INDEX + os.urandom(8).hex()
         words = Words(postgresql_tokens(sql))
-        self._name = words.tokens[6 if words[3] == "IF" and words[4] == "NOT" else min(3, len(words) - 1)]
-        start = words.find(("ON",)) + 1
-        start += words[start] == "ONLY"
-        end = min(start + 2 * (words[start + 1] == "."), len(words) - 1)
-        self._table = sql[words.tokens[min(start, end)].start : words.tokens[end].stop]
-        self.obstacle = self.removal = ""
+        has_if_not_exists = words[3] == "IF" and words[4] == "NOT"
+        self._name = words.tokens[6 if has_if_not_exists else min(3, len(words) - 1)]
+        self._table = _table_in(sql, words)
+        self.removal = ""  # the statement that drops the index, once renaming() has been called
+        self.reason_to_lock = ""
         if words[0] != "CREATE":
-            self.obstacle = "only an index can be built ahead of the log"
+            self.reason_to_lock = "only an index can be built ahead of the log"
         elif words[1] == "UNIQUE":
-            self.obstacle = "all hosts must begin to enforce a unique index at the same log entry"
+            self.reason_to_lock = "all hosts must begin to enforce a unique index at the same log entry"
         elif words[3] == "ON":
-            self.obstacle = "the index has no name. Give it one"
+            self.reason_to_lock = "the index has no name. Give it one"
 
     def exists(self, cursor: psycopg.Cursor[Any]) -> bool:
         """Return whether the name is taken, so that the statement will fail or do nothing."""
@@ -89,38 +101,59 @@ class ConcurrentIndex:
     def renaming(self, cursor: psycopg.Cursor[Any]) -> str:
         """For a DROP, return the statement that renames the index, or "" if it needs a lock on its table."""
         words = Words(postgresql_tokens(self._sql))
-        name = self._sql[words.tokens[min(5 if words[3] == "IF" else 3, len(words) - 1)].start :].rstrip("; \n")
-        is_plain = words[1] == "INDEX" and not words.has(("CASCADE", "RESTRICT", ","))
-        found = cursor.execute(_TO_DROP, (name,)).fetchall() if is_plain else []
-        if not found or found[0][1]:
-            self.obstacle = "it is not a plain DROP of an index that enforces nothing" if found or not is_plain else ""
+        position = min(5 if words[3] == "IF" else 3, len(words) - 1)
+        name = self._sql[words.tokens[position].start :].rstrip("; \n")
+        if words[1] != "INDEX" or words.has(("CASCADE", "RESTRICT", ",")):
+            self.reason_to_lock = _NOT_PLAIN_DROP
             return ""
-        self.removal = f"DROP INDEX CONCURRENTLY IF EXISTS {found[0][0]}.{self._temporary}"
+        found = cursor.execute(_TO_DROP, (name,)).fetchone()
+        if found is None:  # the statement will fail or do nothing
+            self.reason_to_lock = ""
+            return ""
+        schema, needs_lock = found
+        if needs_lock:
+            self.reason_to_lock = _NOT_PLAIN_DROP
+            return ""
+        self.removal = f"DROP INDEX CONCURRENTLY IF EXISTS {schema}.{self._temporary}"
         return f"ALTER INDEX {name} RENAME TO {self._temporary}"
 
     def build(self, settings: dict[str, str], after: int) -> dict[str, str]:
-        """Have all nodes build the index. Returns those that have not, with the reasons. May set `obstacle`."""
+        """Have all nodes build the index. Returns those that have not, with the reasons. May set `reason_to_lock`."""
         sql = self._sql[: self._name.start] + self._temporary + self._sql[self._name.stop :]
         arguments = {"build": Build(self._temporary, sql, settings, after), "everywhere": True}
         node, pause = load_settings(), FIRST_PAUSE
         try:
-            while BUILDING in (answers := ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)).values():
+            while True:
+                answers = ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)
+                if BUILDING not in answers.values():
+                    break
                 clock.sleep(pause)
                 pause = min(1.5 * pause, LAST_PAUSE)
         except (RaftlogError, OSError) as error:
             answers = {node.node_id: str(error)}
         if failure := answers.get(node.node_id):
-            self.obstacle = f"this host's node could not build the index ({failure})"
+            self.reason_to_lock = f"this host's node could not build the index ({failure})"
         return {node_id: failure for node_id, failure in answers.items() if failure}
 
     def adoption(self, connection: psycopg.Connection[Any]) -> str:
         """Return the statement that gives the index its name."""
         name = self._sql[self._name.start : self._name.stop]
-        code = _ADOPT.format(temporary=self._temporary, name=name, create=replayable(self._sql))
+        code = SQL(_ADOPT).format(temporary=self._temporary, name=name, create=without_concurrently(self._sql))
         return f"DO {Literal(code.as_string(connection)).as_string(connection)}"
 
-    def warn(self, where: str, reason: str) -> None:
+    def warn(self, reason: str, node_id: str = "") -> None:
+        where = f" on host {node_id}" if node_id else ""
         warnings.warn(f"CONCURRENTLY is ignored{where}, because {reason}: {self._sql}", RuntimeWarning, stacklevel=2)
+
+
+def _table_in(sql: str, words: Words) -> str:
+    """Return the name that follows ON [ONLY] in a CREATE INDEX, with its schema if it has one."""
+    first = words.find(("ON",)) + 1
+    if words[first] == "ONLY":
+        first += 1
+    last = first + 2 if words[first + 1] == "." else first
+    last = min(last, len(words) - 1)  # the statement may be incomplete
+    return sql[words.tokens[min(first, last)].start : words.tokens[last].stop]
 
 
 def drop_unfinished(connection: psycopg.Connection[Any]) -> None:

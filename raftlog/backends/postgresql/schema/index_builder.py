@@ -52,7 +52,9 @@ class IndexBuilder(Component):
                 self.wake()
             self._asked_at = clock.monotonic()
             answers = {self._node_id: self._answer}
-        for peer in list(self._state.peers) if arguments.get("everywhere") else ():
+        if not arguments.get("everywhere"):
+            return answers
+        for peer in list(self._state.peers):
             try:
                 answers |= self._ask(peer, REQUEST, {"build": build}, PEER_TIMEOUT)
             except (RaftlogError, OSError) as error:
@@ -70,7 +72,8 @@ class IndexBuilder(Component):
                 set_status("building an index")
                 answer = self._run(build)
                 with self._lock:
-                    self._answer = answer if build == self._build else self._answer
+                    if build == self._build:
+                        self._answer = answer
             elif self._is_abandoned():
                 # If the table is in use, the lock times out and the next iteration tries again.
                 with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:

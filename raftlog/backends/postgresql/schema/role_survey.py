@@ -39,7 +39,8 @@ class RoleSurvey(Component):
         with suppress(psycopg.Error):
             answers[self._node_id] = describe_server(self._alias)
         if arguments.get("everywhere"):
-            self._refresh(peers := self._peers())
+            peers = self._peers()
+            self._refresh(peers)
             answers |= {peer: self._answers.get(peer) for peer in peers}
         return answers
 

@@ -19,7 +19,7 @@ from django.db import connections
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.pooling import node_parameters, site_role
+from raftlog.backends.postgresql.sessions.pooling import node_parameters, site_role
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
@@ -55,12 +55,14 @@ class ServerRoles(msgspec.Struct, frozen=True):
 # By member. None: its node has not answered.
 Servers = Mapping[str, ServerRoles | None]
 
+# Each role, whether it bypasses row security, and whether the node meets Need.MEMBERSHIP for it.
 _SERVER: Final = """
 SELECT rolname::text, rolsuper OR rolbypassrls, pg_has_role(session_user, oid, 'USAGE') AND pg_has_role(
     session_user, oid, CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END)
 FROM pg_roles"""
 
 # pg_shdepend omits the roles that initdb creates, so owners are read from pg_class and pg_proc.
+# Returns the rows of a Requirements for the present schema.
 _REQUIRED: Final = """
 WITH of_extension AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
 project_schema AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|raftlog$)'),
@@ -144,7 +146,8 @@ def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo
         sources, calls = [token.text for token in words.tokens], re.findall(r"(\w+)\s*\(", sql.lower())
     else:
         sources, calls = [sql], list(info.calls)
-    sources += [source for (source,) in query(cursor, _SOURCES, calls)] if calls else []
+    if calls:
+        sources += [source for (source,) in query(cursor, _SOURCES, calls)]
     return any(_SWITCHES_ROLE.search(source) for source in sources)
 
 
@@ -171,7 +174,7 @@ def read_roles(connection: psycopg.Connection[Any], site: str) -> ServerRoles:
 
 
 def survey(log: TransactionLog) -> Servers:
-    """Describe the servers of all members (backends/postgresql/schema/role_survey.py)."""
+    """Describe the servers of all members (role_survey.py)."""
     settings = load_settings()
     try:
         if not is_listening(settings) and not log.read_index():  # a single host needs no running node
@@ -235,11 +238,9 @@ def _fix(server: ServerRoles, before_role: str, after_role: str) -> str:
     )
 
 
-def can_replay(cursor: psycopg.Cursor[Any], log: TransactionLog, role: str, table: str) -> bool:
-    """Return whether every host can run a large statement as this role, and read the rows that it changes."""
-    if not query(cursor, "SELECT WHERE has_table_privilege(%s, 'SELECT')", table):
-        return False
-    required = {} if log.is_inline else required_to_act_as(cursor, role)
+def can_all_act_as(cursor: psycopg.Cursor[Any], log: TransactionLog, role: str) -> bool:
+    """Return whether every node can run a statement as this role."""
+    required = required_to_act_as(cursor, role)
     return not (required and any(unmet(required, survey(log))))
 
 
@@ -249,13 +250,11 @@ class RoleCheck:
     def __init__(self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]) -> None:
         self._cursor, self._log = cursor, log
         self._role, self._login = settings["role"], settings["session_authorization"]
-        # Every host holds the present schema, so it meets these already. A test database has no other hosts.
-        self._met = {} if log.is_inline else required_by_schema(cursor)
+        # Every host holds the present schema, so it meets these already.
+        self._met = required_by_schema(cursor)
 
     def refusal(self, sql: str, info: StatementInfo) -> str:
         """Call this after the statement. Returns why it must be rolled back, or ""."""
-        if self._log.is_inline:
-            return ""
         cursor = self._cursor
         named = _required_by_text(cursor, sql, info)
         new = {key: reason for key, reason in (required_by_schema(cursor) | named).items() if key not in self._met}
@@ -269,8 +268,10 @@ class RoleCheck:
                 "a statement that changes the schema cannot switch roles or name SESSION_USER, because the nodes do "
                 f"not log in as {quoted(self._login)}. Run SET ROLE as a statement of its own, and name the role"
             )
-        # An administrator may have granted something to a role on this server alone, so a named one is always checked.
+        # An administrator may have granted something to a role on just this server, so a named one is always checked.
         known = {key: reason for key, reason in named.items() if key not in new}
         answered = {node_id: server for node_id, server in servers.items() if server is not None}
         problems = "\n".join([*unmet(new, servers), *unmet(known, answered)])
-        return problems and f"not every host could apply this statement, so it was rolled back.\n{problems}"
+        if not problems:
+            return ""
+        return f"not every host could apply this statement, so it was rolled back.\n{problems}"

@@ -31,7 +31,7 @@ class StoredRow(NamedTuple):
 
 
 class TableRows:
-    """The connection has the settings under which entries are applied: see TransactionApplier.enter()."""
+    """The connection has the settings under which entries are applied: see apply/session_settings.py."""
 
     def __init__(self, cursor: psycopg.Cursor, schema: Schema) -> None:
         self._cursor = cursor

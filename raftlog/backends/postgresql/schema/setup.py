@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256
-from typing import Final
+from typing import Final, NamedTuple
 
 import psycopg
 
@@ -23,7 +23,8 @@ from raftlog.backends.postgresql.sql import rewriting
 # An advisory lock for the connection that creates the tables, or that applies its own entries.
 ADVISORY_KEY: Final = 0x7261_6674_6C6F_6701
 
-ENTER_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
+# Until the transaction ends, rows have the same text as on every other host, and are read as the role that has logged in.
+SET_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
     f"SET LOCAL {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
 )
 
@@ -34,7 +35,7 @@ BEGIN
     RAISE EXCEPTION 'an entry may conflict, so raftlog applies this batch again, one statement at a time';
 END $$"""
 
-_COMMANDS: Final = (  # see backends/postgresql/apply/queued_commands.py
+_COMMANDS: Final = (  # see apply/queued_commands.py
     "CREATE TABLE IF NOT EXISTS raftlog_commands (key bytea PRIMARY KEY, entry_index bigint NOT NULL, "
     "term bigint NOT NULL, log_time bigint NOT NULL, payload bytea NOT NULL)"
 )
@@ -62,27 +63,36 @@ GRANT EXECUTE ON FUNCTION
     raftlog.enter, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
     raftlog.require_open, raftlog.admit, raftlog.probe
 TO PUBLIC"""
-# Not the results of commands.
+# The other columns have the results of commands, which may be confidential.
 _METADATA_GRANT: Final = """
 GRANT SELECT (tableoid, id, applied_index, cluster_id, versions, feature_version) ON raftlog_appliedindex TO PUBLIC"""
 
 
-_OWN_SCHEMA: Final = (
-    "SELECT coalesce((SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
-    "WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r' "
-    "ORDER BY n.nspname LIKE 'raftlog\\_%', c.oid LIMIT 1), current_schema(), 'public')"
-)
-# A unique name for the database. It changes when the server restarts, because OIDs may then have been reused.
-_DATABASE: Final = (
-    "concat_ws(' ', (SELECT oid FROM pg_database WHERE datname = current_database()), "
-    "extract(epoch FROM pg_postmaster_start_time()))"
-)
+# The schema that has raftlog's tables or, before they exist, the one that will have them.
+_PROJECT_SCHEMA: Final = r"""
+coalesce(
+    (
+        SELECT n.nspname
+        FROM pg_class c
+        JOIN pg_namespace n ON n.oid = c.relnamespace
+        WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r'
+        ORDER BY n.nspname LIKE 'raftlog\_%', c.oid
+        LIMIT 1
+    ),
+    current_schema(),
+    'public'
+)"""
+# In seconds.
 IDLE_TIMEOUT: Final = "extract(epoch FROM current_setting('idle_session_timeout')::interval)::float"
+# Returns the parts of a SessionInfo.
+_DESCRIBE_SESSION: Final = f"""
+SELECT {_PROJECT_SCHEMA}, concat_ws(' ', (SELECT oid FROM pg_database WHERE datname = current_database()),
+extract(epoch FROM pg_postmaster_start_time())), pg_backend_pid(), {IDLE_TIMEOUT}"""
 
 
 @contextmanager
 def transaction_block(cursor: psycopg.Cursor, begin: str) -> Iterator[None]:
-    """Run the block in one of raftlog's own transactions, which is committed on this server alone."""
+    """Run the block in one of raftlog's own transactions, which is committed only on this server."""
     cursor.execute(begin)
     try:
         yield
@@ -95,21 +105,26 @@ def transaction_block(cursor: psycopg.Cursor, begin: str) -> Iterator[None]:
 
 def own_schema(cursor: psycopg.Cursor) -> str:
     """The schema of raftlog's tables: the project's own one, whatever the session's search_path is."""
-    return str(cursor.execute(_OWN_SCHEMA).fetchall()[0][0])
+    return str(cursor.execute(f"SELECT {_PROJECT_SCHEMA}".encode()).fetchall()[0][0])
 
 
-def start_session(cursor: psycopg.Cursor) -> tuple[str, str, bool, float]:
-    """Return own_schema(), a name for the database, whether it has a pooler, and idle_session_timeout in seconds.
+class SessionInfo(NamedTuple):
+    """What a new session needs to know about its server."""
 
-    A pooler announces a process ID of its own. Its mode cannot be detected, so no setting may be left in its sessions.
-    """
-    sql = f"{_OWN_SCHEMA}, {_DATABASE}, pg_backend_pid(), {IDLE_TIMEOUT}"
-    ((schema, database, pid, idle_timeout),) = cursor.execute(sql.encode()).fetchall()
-    return schema, database, pid != cursor.connection.pgconn.backend_pid, idle_timeout
+    project_schema: str  # see own_schema()
+    database: str  # a unique name. It changes when the server restarts, because OIDs may then have been reused
+    has_pooler: bool  # its mode cannot be detected, so no setting may be left in its sessions
+    idle_timeout: float  # idle_session_timeout, in seconds
+
+
+def describe_session(cursor: psycopg.Cursor) -> SessionInfo:
+    ((schema, database, pid, idle_timeout),) = cursor.execute(_DESCRIBE_SESSION.encode()).fetchall()
+    has_pooler = pid != cursor.connection.pgconn.backend_pid  # a pooler announces a process ID of its own
+    return SessionInfo(schema, database, has_pooler, idle_timeout)
 
 
 def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
-    """Leave the functions alone if the schema's comment shows that they are current.
+    """Replace no function if the schema's comment shows that they are current.
 
     Replacing one may wait for a migration that has used it in a trigger, while that migration waits for this node.
     """
@@ -143,14 +158,17 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute("SET LOCAL client_min_messages = warning")
         cursor.execute(f"SELECT pg_advisory_xact_lock({ADVISORY_KEY})")
         schema = own_schema(cursor)
-        in_own_schema = "SELECT set_config('search_path', quote_ident(%s), true)", (schema,)
-        cursor.execute(*in_own_schema)
+        _search_only(cursor, schema)
         cursor.execute("CREATE SCHEMA IF NOT EXISTS raftlog")
         _make_functions(cursor, schema)
         cursor.execute("SELECT raftlog.install()")
         rewriting.rewrite_definitions(cursor)
         make_versions()
         cursor.execute(f"{gate.SCHEMA_CHANGES} WHERE raftlog.schema_version() IS NULL".encode())
-        cursor.execute(*in_own_schema)
+        _search_only(cursor, schema)
         cursor.execute(_UNCOMPRESSED)
         cursor.execute(_METADATA_GRANT)
+
+
+def _search_only(cursor: psycopg.Cursor, schema: str) -> None:
+    cursor.execute("SELECT set_config('search_path', quote_ident(%s), true)", (schema,))

@@ -4,8 +4,6 @@ A table in the project's own schema is identified by its name, and any other by 
 dot or a double quote is quoted as in SQL. A row image is the text of the row's columns in order, excluding generated
 columns. In a table without a primary key, the whole image identifies the row. A Schema belongs to one connection and is
 not thread-safe.
-
-Tests: test_statements.py and test_transaction.py in tests/backends/postgresql.
 """
 
 from __future__ import annotations
@@ -31,12 +29,16 @@ _BUILT_IN_VALUE: Final = re.compile(r'"pg_catalog"\."(?!_?reg)')
 _PART: Final = r'(?:"(?:[^"]|"")+"|[^."]+)'
 _TABLE_NAME: Final = re.compile(rf"(?:({_PART})\.)?({_PART})")
 
-_TABLE: Final = """
+# The OID, schema and name of each table, and PostgreSQLTable.is_opaque and is_view.
+_TABLES: Final = """
 SELECT c.oid, n.nspname, c.relname, c.relrowsecurity OR EXISTS (
         SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal AND t.tgname NOT LIKE 'raftlog\\_%%')
     OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relkind = 'm'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind IN ('r', 'm') AND """
+WHERE c.relkind IN ('r', 'm')"""
+_TABLE_BY_NAME: Final = f"""{_TABLES} AND n.nspname = %s AND c.relname = %s"""
+_TABLE_BY_OID: Final = f"""{_TABLES} AND c.oid = %s"""
+# The columns of a table, as the fields of a _Column. Parameter: its OID.
 # Nothing here depends on the session's search_path, so every host describes a table in the same way. Nothing locks
 # the table, as pg_get_expr() would: a commit runs this after PREPARE, and would wait for its own transaction.
 _COLUMNS: Final = f"""
@@ -47,22 +49,26 @@ SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod), 
 FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid JOIN pg_namespace tn ON tn.oid = t.typnamespace
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum, LATERAL ({DESCRIPTION}) AS description
 WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum"""
+# The indexes of a table, as the fields of an _Index. Parameter: its OID.
 _INDEXES: Final = """
 SELECT i.indisprimary, i.indisunique OR i.indisexclusion,
     i.indpred IS NULL AND i.indexprs IS NULL AND NOT i.indisexclusion, (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[]
 FROM pg_index i WHERE i.indrelid = %s ORDER BY i.indexrelid"""
 # The condition that pg_class c is an extension's table that the role cannot write, and so cannot give triggers or rows.
-READ_ONLY_EXTENSION_SQL: Final = """(NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
+IS_READ_ONLY_EXTENSION: Final = """(NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
     AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')))"""
-# The project's unlogged tables and sequences, which cannot be replicated.
-UNLOGGED_SQL: Final = """SELECT c.oid::regclass::text FROM pg_class c
-WHERE relpersistence = 'u' AND relkind IN ('r', 'p', 'S')
+# The condition that pg_class c is one of the project's unlogged tables or sequences, which cannot be replicated.
+IS_UNLOGGED: Final = """relpersistence = 'u' AND relkind IN ('r', 'p', 'S')
     AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"""
-REPLICATED: Final = f"""c.relkind = 'r' AND c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {READ_ONLY_EXTENSION_SQL}"""
-WITH_ROWS: Final = REPLICATED.replace("= 'r'", "IN ('r', 'm')")  # including materialized views
+# The condition that pg_class c in pg_namespace n is permanent, and belongs to the project.
+_IS_OF_PROJECT: Final = f"""c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {IS_READ_ONLY_EXTENSION}"""
+# The condition that it is a replicated table.
+IS_REPLICATED: Final = f"""c.relkind = 'r' AND {_IS_OF_PROJECT}"""
+# The condition that it is a replicated table or a materialized view.
+HAS_ROWS: Final = f"""c.relkind IN ('r', 'm') AND {_IS_OF_PROJECT}"""
 _NAMES: Final = f"""
-SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {REPLICATED}"""
+SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {IS_REPLICATED}"""
 
 # Functions that may write, including those of extensions.
 _VOLATILE: Final = """
@@ -84,6 +90,7 @@ WITH RECURSIVE passes_on (source, target) AS ({_PASSES_ON}), triggered (id) AS (
     UNION SELECT source FROM passes_on JOIN triggered ON id = target
 )
 SELECT relname FROM pg_class WHERE oid IN (TABLE triggered)"""
+# The name, source and language of each function that may leave something in a session.
 # Extensions such as PostGIS have many functions with dynamic SQL, none of which is meant to change the session.
 # A body in BEGIN ATOMIC is reduced to its calls, because printing it would lock its tables.
 _SOURCES: Final = r"""
@@ -104,9 +111,15 @@ JOIN pg_proc p ON (refclassid, refobjid) = (p.tableoid, p.oid)
 UNION SELECT a.relname, b.relname FROM ({_PASSES_ON}) AS passes_on (source, target)
 JOIN pg_class a ON a.oid = source JOIN pg_class b ON b.oid = target"""
 _DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
-_REFERENCED: Final = """
-SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.{other}
-JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.{own} = %s"""
+# The tables whose foreign keys refer to a table. Parameter: its OID.
+_REFERRING_TABLES: Final = """
+SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid
+JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.confrelid = %s"""
+# The tables to which a table's foreign keys refer. Parameter: its OID.
+_REFERENCED_TABLES: Final = """
+SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.confrelid
+JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.conrelid = %s"""
+# The relations, and the functions with "()" after their names, whose results depend on the server or that may write.
 # A view counts if it uses any of the others, or another view. The project's objects have OIDs from 16384.
 _ON_PRIMARY: Final = r"""
 WITH calls AS (
@@ -125,7 +138,7 @@ UNION ALL SELECT relname FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class W
 
 
 class _Column(NamedTuple):
-    """One row of _COLUMNS."""
+    """A column as the catalog describes it."""
 
     name: str
     number: int
@@ -142,7 +155,7 @@ class _Column(NamedTuple):
 
 
 class _Index(NamedTuple):
-    """One row of _INDEXES."""
+    """An index as the catalog describes it."""
 
     is_primary: bool
     is_unique: bool  # or an exclusion constraint
@@ -216,7 +229,7 @@ def _array_text(element: str) -> str:
 class Catalog:
     """The tables as of one schema entry, loaded lazily.
 
-    Connections share it (sessions.py). That is safe because the dicts only grow, and concurrent loads agree.
+    Connections share it (sessions/session.py). That is safe because the dicts only grow, and concurrent loads agree.
     """
 
     by_oid: dict[int, PostgreSQLTable] = field(default_factory=dict)
@@ -258,10 +271,10 @@ class Schema:
     def table(self, name: str) -> PostgreSQLTable:
         """Raises KeyError if there is no such table."""
         table_schema = self._catalog.by_name.get(name)
-        return table_schema or self._load("n.nspname = %s AND c.relname = %s", *self._split(name))
+        return table_schema or self._load(_TABLE_BY_NAME, *self._split(name))
 
     def table_by_oid(self, oid: int) -> PostgreSQLTable:
-        return self._catalog.by_oid.get(oid) or self._load("c.oid = %s", oid)
+        return self._catalog.by_oid.get(oid) or self._load(_TABLE_BY_OID, oid)
 
     def find(self, name: str) -> PostgreSQLTable | None:
         try:
@@ -272,7 +285,8 @@ class Schema:
     def _split(self, name: str) -> tuple[str, str]:
         if (match := _TABLE_NAME.fullmatch(name)) is None:
             raise KeyError(name)
-        return _unquoted(match[1]) if match[1] else self.project_schema, _unquoted(match[2])
+        schema = _unquoted(match[1]) if match[1] else self.project_schema
+        return schema, _unquoted(match[2])
 
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
@@ -307,14 +321,14 @@ class Schema:
 
     def referenced(self, table: PostgreSQLTable, *, is_parent: bool) -> set[str]:
         """Return the tables on the other side of a table's foreign keys."""
-        own, other = ("confrelid", "conrelid") if is_parent else ("conrelid", "confrelid")
-        return {self.name(*row) for row in query(self._cursor, _REFERENCED.format(own=own, other=other), table.oid)}
+        sql = _REFERRING_TABLES if is_parent else _REFERENCED_TABLES
+        return {self.name(*row) for row in query(self._cursor, sql, table.oid)}
 
     def views(self) -> frozenset[str]:
         return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
 
-    def _load(self, where: str, *parameters: object) -> PostgreSQLTable:
-        found = query(self._cursor, _TABLE + where, *parameters)
+    def _load(self, sql: str, *parameters: object) -> PostgreSQLTable:
+        found = query(self._cursor, sql, *parameters)
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, is_opaque, is_view = found[0]

@@ -68,15 +68,17 @@ _OWN_SETTINGS: Final = (
     "SET statement_timeout = 0; SET lock_timeout = 0; SET default_transaction_read_only = off; "
     "SET default_transaction_isolation = 'read committed'; SET ROLE NONE"
 )
-_SIZE: Final = "pg_database_size(current_database())"
-_OWN_RELATIONS: Final = (
-    "string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm') "
-    f"AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{OLD})'"
-)
+_SIZE: Final = "SELECT pg_database_size(current_database())"
+# The project's new tables and materialized views, as a list for ANALYZE.
+_OWN_RELATIONS: Final = f"""
+SELECT string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm')
+AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{OLD})'"""
+# Each table and materialized view with its size, beginning with the smallest.
 _STORED: Final = (
     "SELECT oid::regclass::text, pg_total_relation_size(oid) FROM pg_class WHERE relkind IN ('r', 'm') "
     "AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)' ORDER BY 2"
 )
+# The tables whose rows a snapshot's header counts.
 _TABLES: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'r' "
     "AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_%' "
@@ -86,9 +88,10 @@ _SCHEMAS: Final = (
     "SELECT nspname FROM pg_namespace WHERE nspname NOT IN ('raftlog', 'information_schema') "
     "AND nspname NOT LIKE 'pg\\_%' ORDER BY 1"
 )
+# Each extension follows those that it requires.
 _EXTENSIONS: Final = (
     "SELECT e.extname, n.nspname, e.extrelocatable FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
-    "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"  # each one after those that it requires
+    "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"
 )
 # Everything in the project's schemas, except extensions and parts of other objects.
 _OBJECTS: Final = f"""
@@ -126,7 +129,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
     with _session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
         port_of(connections[alias]).begin_consistent(connection)
         started(_read_position(connection, alias))
-        snapshot, size = _value(connection, "pg_export_snapshot()"), _value(connection, _SIZE)
+        snapshot, size = _value(connection, "SELECT pg_export_snapshot()"), _value(connection, _SIZE)
         with path.open("ab") as file:
             arguments = (
                 *_DUMP,
@@ -142,7 +145,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
             )
         rows = {}
         for schema, name in connection.execute(_TABLES).fetchall():
-            count = _value(connection, f"count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
+            count = _value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
             rows[extension_tables.counted_as(schema, name)] = count
         return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
 
@@ -262,7 +265,7 @@ def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], 
         running.result()
 
 
-# The old content
+# Moving the old content aside
 
 
 def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
@@ -285,7 +288,7 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     return renamed
 
 
-# The new content
+# Loading the new content
 
 
 def _restore(
@@ -301,9 +304,9 @@ def _restore(
         renamed = []
         for kind, name in connection.execute(_OBJECTS).fetchall():
             connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
-    # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
     site_role = port_of(connections[alias]).site_role(connection)
     with load(connection, path, header.database_bytes, on_progress, site_role):
+        # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
         connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
@@ -320,7 +323,8 @@ def _scratch_database(alias: str) -> Iterator[str]:
     """Create an empty database on the same server, and drop it afterwards. Yields its name."""
     with _session(alias, f"could not create a scratch database next to DATABASES[{alias!r}]") as connection:
         # A fixed name lets the next run drop what a killed run left behind. The lock serializes concurrent runs.
-        name = f"raftlog_scratch_{_value(connection, 'oid FROM pg_database WHERE datname = current_database()')}"
+        oid = _value(connection, "SELECT oid FROM pg_database WHERE datname = current_database()")
+        name = f"raftlog_scratch_{oid}"
         connection.execute("SELECT pg_advisory_lock(hashtext(%s))", (name,))
         drop = f"DROP DATABASE IF EXISTS {name} WITH (FORCE)".encode()
         connection.execute(drop)
@@ -341,8 +345,9 @@ def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
     """Prefer the template of Django's test databases, which may have extensions that only a superuser can create."""
     if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
         return f"TEMPLATE {quoted(template)}"
-    options = "format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
-    own, default = (_value(connection, f"{options} WHERE datname = {n}") for n in ("current_database()", "'template1'"))
+    options = "SELECT format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
+    own = _value(connection, f"{options} WHERE datname = current_database()")
+    default = _value(connection, f"{options} WHERE datname = 'template1'")
     return "" if own == default else f"TEMPLATE template0 {own}"
 
 
@@ -362,8 +367,8 @@ def _read_position(connection: psycopg.Connection[Any], alias: str) -> Position:
     return read_position(connection, f"DATABASES[{alias!r}]", psycopg.errors.UndefinedTable)
 
 
-def _value(connection: psycopg.Connection[Any], selected: str) -> Any:
-    return connection.execute(f"SELECT {selected}".encode()).fetchall()[0][0]
+def _value(connection: psycopg.Connection[Any], sql: str) -> Any:
+    return connection.execute(sql.encode()).fetchall()[0][0]
 
 
 def _source(alias: str) -> str:

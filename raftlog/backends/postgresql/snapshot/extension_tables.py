@@ -17,11 +17,12 @@ from typing import IO, Any, Final
 import psycopg
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.schema.table_schema import READ_ONLY_EXTENSION_SQL
+from raftlog.backends.postgresql.schema.table_schema import IS_READ_ONLY_EXTENSION
 from raftlog.backends.postgresql.snapshot.sql_dump import EXTENSION_ROWS, PREAMBLE, heading
 
+# The extension, schema and name of each such table, and whether it is replicated.
 _TABLES: Final = f"""
-SELECT e.extname, n.nspname, c.relname, c.relpersistence = 'p' AND NOT {READ_ONLY_EXTENSION_SQL}
+SELECT e.extname, n.nspname, c.relname, c.relpersistence = 'p' AND NOT {IS_READ_ONLY_EXTENSION}
 FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid JOIN pg_class c ON c.oid = d.objid
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE d.classid = 'pg_class'::regclass AND d.deptype = 'e' AND c.relkind = 'r' ORDER BY 2, 3"""
@@ -37,8 +38,10 @@ _WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\
 
 def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str]:
     """Write the start of a dump. Returns the options that make pg_dump leave out the rows of these tables."""
-    tables = {f"{quoted(row[1])}.{quoted(row[2])}": row[3] for row in connection.execute(_TABLES.encode())}
-    if any(tables.values()):
+    rows = connection.execute(_TABLES.encode()).fetchall()
+    tables = {f"{quoted(schema)}.{quoted(table)}": is_replicated for _, schema, table, is_replicated in rows}
+    replicated = [name for name, is_replicated in tables.items() if is_replicated]
+    if replicated:
         connection.execute(
             "SET LOCAL datestyle = ISO; SET LOCAL intervalstyle = postgres; SET LOCAL extra_float_digits = 3"
         )
@@ -46,7 +49,7 @@ def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str
             dump.write(heading("extensions", "EXTENSION"))
             dump.writelines(f"{sql}\n".encode() for (sql,) in connection.execute(_CREATE.encode()))
             dump.write(_WITHOUT_TRIGGERS.encode())
-            for name in filter(tables.get, tables):
+            for name in replicated:
                 dump.write(heading(EXTENSION_ROWS, "TABLE") + f"DELETE FROM ONLY {name};\n".encode())
                 dump.write(heading(EXTENSION_ROWS, "TABLE DATA") + f"COPY {name} FROM stdin;\n".encode())
                 with connection.cursor() as cursor, cursor.copy(f"COPY {name} TO STDOUT".encode()) as copy:

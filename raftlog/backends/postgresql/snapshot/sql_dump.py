@@ -22,6 +22,7 @@ import psycopg
 from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA
 from raftlog.backends.postgresql.snapshot import privileges
+from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA
 from raftlog.snapshots.file import Progress
 from raftlog.sql.tokens import TokenKind, postgresql_tokens
 

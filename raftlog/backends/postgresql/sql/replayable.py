@@ -7,25 +7,25 @@ These functions run in the connection's thread, inside its transaction.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psycopg
 
 from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.table_schema import REPLICATED, Schema
+from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED, Schema
 from raftlog.sql.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
 from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
 
 _CLOCKS: Final = ("NOW", "STATEMENT_TIMESTAMP", "TRANSACTION_TIMESTAMP")
 # Words and strings whose value depends on the moment, the session or the host.
-_VARYING_WORDS: Final = frozenset(
+_NONDETERMINISTIC_WORDS: Final = frozenset(
     {"LOCALTIME", "LOCALTIMESTAMP", "USER", "SESSION_USER", "SYSTEM_USER", "IDENTITY"}
     | {f"CURRENT_{what}" for what in ("DATE", "TIME", "TIMESTAMP", "USER", "ROLE", "CATALOG", "SCHEMA")}
     | {f"{size}SERIAL" for size in ("", "SMALL", "BIG")}
     | {"SERIAL2", "SERIAL4", "SERIAL8"}
 )
-_VARYING_NAMES: Final = frozenset({"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid", "oid", "regclass", "regtype"})
+_NONDETERMINISTIC_NAMES: Final = frozenset({"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid", "oid", "regclass", "regtype"})
 _LABELS: Final = ("Name", "Alias", "Schema", "Type")  # of what is not an expression in a plan
 _MOMENTS: Final = ("now", "today", "tomorrow", "yesterday")
 # Functions that are only stable, because they depend on settings. Those are replicated with the statement.
@@ -34,17 +34,24 @@ _BY_SETTINGS: Final = [
     *("date", "time", "timetz", "timestamp", "timestamptz", "interval", "numeric", "varchar", "text", "bpchar"),
     *("date_part", "date_trunc", "extract", "timezone", "to_tsvector", *map(str.lower, AGGREGATES)),
 ]
-# Whether any of these names is a function that may vary, or a domain with a default.
+# Whether any of these names is a function that may be nondeterministic, or a domain with a default.
 _COMPUTING: Final = """
 SELECT 1 FROM pg_proc WHERE proname = ANY(%s) AND (pronamespace <> 'pg_catalog'::regnamespace
     OR (provolatile <> 'i' OR prokind <> 'f') AND proname <> ALL(%s))
 UNION ALL SELECT 1 FROM pg_type WHERE typname = ANY(%s) AND typdefaultbin IS NOT NULL"""
-# Whether the rows of each table are just those that the log has put there, and a DELETE has no effect on other tables.
+# The schema, the name and the fields of a _Relation. Parameters: arrays of the schemas and names of tables.
 _RELATIONS: Final = f"""
-SELECT n.nspname, c.relname, {REPLICATED} AND NOT (c.relhassubclass OR c.relrowsecurity),
+SELECT n.nspname, c.relname, {IS_REPLICATED} AND NOT (c.relhassubclass OR c.relrowsecurity),
     NOT EXISTS (SELECT FROM pg_constraint k WHERE k.confrelid = c.oid AND k.confdeltype NOT IN ('a', 'r'))
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 JOIN unnest(%s::text[], %s::text[]) AS given (schema, name) ON (n.nspname, c.relname) = (given.schema, given.name)"""
+
+
+class _Relation(NamedTuple):
+    """A table in a statement's plan."""
+
+    is_plain: bool  # a query of it sees just the rows that the log has put there
+    has_no_cascades: bool  # a DELETE from it changes no other table
 
 
 def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: dict[str, str]) -> Replay | None:
@@ -60,18 +67,18 @@ def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: d
     expressions = [Words(postgresql_tokens(text)) for node in nodes for text in _expressions(node)]
     if len(plan) != 1 or not relations or computes(cursor, words, *expressions):
         return None
-    found = query(cursor, _RELATIONS, *map(list, zip(*relations, strict=True)))
-    if not all(is_plain for _, _, is_plain, _ in found):
+    schemas, names = (list(column) for column in zip(*relations, strict=True))
+    found = {(row[0], row[1]): _Relation(*row[2:]) for row in query(cursor, _RELATIONS, schemas, names)}
+    if not all(relation.is_plain for relation in found.values()):
         return None
+    is_delete = words[0] == "DELETE"
     target = schema.table(schema.name(*relations[0]))
-    if target.is_opaque or (words[0] == "DELETE" and (*relations[0], True, True) not in found):
+    if target.is_opaque or (is_delete and not found[relations[0]].has_no_cascades):
         return None
     columns = proved_columns(words, target, schema.find)
     if columns is None:
         return None
-    reads = {schema.name(*relation) for relation in relations} | schema.referenced(
-        target, is_parent=words[0] == "DELETE"
-    )
+    reads = {schema.name(*relation) for relation in relations} | schema.referenced(target, is_parent=is_delete)
     if not all(map(schema.find, reads)):  # a foreign key refers to a partitioned table
         return None
     return Replay(target.name, OPERATIONS[words[0]], sql, [], settings, sorted(reads), columns)
@@ -84,13 +91,13 @@ def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
         for position, token in enumerate(words.tokens):
             if token.kind == TokenKind.STRING and token.text.strip().lower().partition(" ")[0] in _MOMENTS:
                 return True
-            if words[position] in _VARYING_WORDS:
+            if words[position] in _NONDETERMINISTIC_WORDS:
                 return True
             if token.kind in (TokenKind.WORD, TokenKind.NAME) and words[position + 1] == "(":
                 calls.add(name_at(words, position))
         names |= _names(words)
     parameters = (list(calls), _BY_SETTINGS, list(names))
-    return bool(names & _VARYING_NAMES or query(cursor, _COMPUTING, *parameters))
+    return bool(names & _NONDETERMINISTIC_NAMES or query(cursor, _COMPUTING, *parameters))
 
 
 def _names(words: Words) -> set[str]:
@@ -116,13 +123,19 @@ def _nodes(plan: Any) -> Iterator[dict[str, Any]]:
     """Yield the nodes of a plan, beginning with the one that modifies the table."""
     if isinstance(plan, dict):
         yield plan
-    for inner in plan.values() if isinstance(plan, dict) else plan if isinstance(plan, list) else ():
-        yield from _nodes(inner)
+        for inner in plan.values():
+            yield from _nodes(inner)
+    elif isinstance(plan, list):
+        for inner in plan:
+            yield from _nodes(inner)
 
 
 def _expressions(node: dict[str, Any]) -> Iterator[str]:
     """Yield a node's texts, except for the ctid and tableoid by which any plan finds the rows that it changes."""
     for label, value in node.items():
-        for text in value if isinstance(value, list) else [] if label.endswith(_LABELS) else [value]:
+        if not isinstance(value, list) and label.endswith(_LABELS):
+            continue
+        texts = value if isinstance(value, list) else [value]
+        for text in texts:
             if isinstance(text, str) and text.rpartition(".")[2] not in ("ctid", "tableoid"):
                 yield text

@@ -28,21 +28,22 @@ _STARTS: Final = {"sql": (";",), "plpgsql": (";", "BEGIN", "THEN", "ELSE", "LOOP
 
 # Rewrites the dynamic SQL of a function.
 _REWRITTEN: Final = rf"""
-CREATE OR REPLACE FUNCTION {_WRAPPER}(command text) RETURNS text LANGUAGE plpgsql STRICT AS $body$
+CREATE OR REPLACE FUNCTION raftlog.rewritten(command text) RETURNS text LANGUAGE plpgsql STRICT AS $body$
 DECLARE
     parts text[] := regexp_match(command, $$^\s*NOTIFY\s+("(?:[^"]|"")+"|[^\s,;]+)\s*(?:,(.*[^\s;]))?[\s;]*$ $$, 'ix');
 BEGIN
     IF parts IS NOT NULL THEN
-        RETURN format('SELECT {_NOTIFY}(%L, %s)', (parse_ident(parts[1]))[1]::name, coalesce(parts[2], 'NULL'));
+        RETURN format('SELECT raftlog.pg_notify(%L, %s)', (parse_ident(parts[1]))[1]::name, coalesce(parts[2], 'NULL'));
     END IF;
     RETURN regexp_replace(command, $${_CALLS}$$, $$raftlog.\1($$, 'gi');
 END $body$"""
+# The table that the rewritten actions of rules write no rows to.
 # A publication of all tables would refuse a DELETE from one without a replica identity.
 _EMPTY_TABLE: Final = f"""DO $$ BEGIN
-    CREATE TABLE IF NOT EXISTS {_EMPTY} ();
-    IF (SELECT relreplident <> 'f' FROM pg_class WHERE oid = '{_EMPTY}'::regclass) THEN
-        ALTER TABLE {_EMPTY} REPLICA IDENTITY FULL, ADD CHECK (false);
-        GRANT INSERT, DELETE ON {_EMPTY} TO PUBLIC;
+    CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
+    IF (SELECT relreplident <> 'f' FROM pg_class WHERE oid = 'raftlog.no_rows'::regclass) THEN
+        ALTER TABLE raftlog.no_rows REPLICA IDENTITY FULL, ADD CHECK (false);
+        GRANT INSERT, DELETE ON raftlog.no_rows TO PUBLIC;
     END IF;
 END $$"""
 STATEMENTS: Final = (_REWRITTEN, _EMPTY_TABLE)
@@ -99,21 +100,10 @@ def _edits(sql: str, words: Words, language: str) -> Iterator[tuple[int, int, st
     for position, token in enumerate(tokens):
         before = words[position - 1] if position else ";"
         if _is_call(words, position):
-            yield tokens[position - 2 * (before == ".")].start, token.stop, f"raftlog.{words.text(position)}"
+            first = tokens[position - 2] if before == "." else token  # with its schema
+            yield first.start, token.stop, f"raftlog.{words.text(position)}"
         elif words[position] == "NOTIFY" and _is_notify(words, position, language):
-            channel = tokens[position + 1]
-            name = _literal(
-                channel.text if channel.kind == TokenKind.NAME else _folded(sql[channel.start : channel.stop])
-            )
-            last = _end(words, position, ";") - 1
-            payload = sql[tokens[position + 3].start : tokens[last].stop] if last > position + 2 else "NULL"
-            if language == "rule":
-                text = (_ACTION_ON_INSERT if words.has(("AS",), ("ON",), ("INSERT",)) else _ACTION).format(
-                    name, payload
-                )
-            else:
-                text = f"{'PERFORM' if language == 'plpgsql' else 'SELECT'} {_NOTIFY}({name}::name, {payload})"
-            yield token.start, tokens[last].stop, text
+            yield _edit_of_notify(sql, words, position, language)
         elif words[position] == "EXECUTE" and language == "plpgsql" and _is_dynamic(words, position):
             last = _end(words, position, ";", "INTO", "USING", "LOOP") - 1
             yield token.stop, token.stop, f" {_WRAPPER}(("
@@ -122,7 +112,24 @@ def _edits(sql: str, words: Words, language: str) -> Iterator[tuple[int, int, st
             yield token.start, token.stop, _requoted(sql, token, rewritten(token.text, "plpgsql"))
 
 
-def _folded(name: str) -> str:
+def _edit_of_notify(sql: str, words: Words, position: int, language: str) -> tuple[int, int, str]:
+    """Return the edit that replaces the NOTIFY statement at this position with a call."""
+    tokens = words.tokens
+    channel = tokens[position + 1]
+    name = _literal(channel.text if channel.kind == TokenKind.NAME else _lower_ascii(sql[channel.start : channel.stop]))
+    last = _end(words, position, ";") - 1
+    payload = sql[tokens[position + 3].start : tokens[last].stop] if last > position + 2 else "NULL"
+    if language == "rule":
+        action = _ACTION_ON_INSERT if words.has(("AS",), ("ON",), ("INSERT",)) else _ACTION
+        text = action.format(name, payload)
+    else:
+        keyword = "PERFORM" if language == "plpgsql" else "SELECT"
+        text = f"{keyword} {_NOTIFY}({name}::name, {payload})"
+    return tokens[position].start, tokens[last].stop, text
+
+
+def _lower_ascii(name: str) -> str:
+    """Change the case as PostgreSQL does for a name without quotes."""
     return re.sub("[A-Z]+", lambda match: match[0].lower(), name)
 
 

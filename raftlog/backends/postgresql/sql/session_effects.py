@@ -205,9 +205,8 @@ def _dotted_name(words: Words, start: int) -> str:
         if token.kind not in (TokenKind.WORD, TokenKind.NAME) or len(token.text.encode()) > MAX_IDENTIFIER_BYTES:
             break
         parts.append(token.text)
-        if words[position + 1] in ("=", "TO", "FROM", ";") or (
-            position + 1 == len(words) and words[start - 1] == "RESET"
-        ):
+        ends_reset = position + 1 == len(words) and words[start - 1] == "RESET"
+        if ends_reset or words[position + 1] in ("=", "TO", "FROM", ";"):
             return ".".join(parts)
         if words[position + 1] != ".":
             break

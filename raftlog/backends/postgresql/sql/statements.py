@@ -77,12 +77,12 @@ _WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
 _CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
 _PINNING: Final = ("PREPARE", "DEALLOCATE", "DECLARE", "CLOSE", "DISCARD")
 TWO_PHASE_REFUSAL: Final = (
-    "a two-phase commit would be decided on this host alone; use atomic(), whose transaction all hosts commit"
+    "a two-phase commit would be decided only on this host; use atomic(), whose transaction all hosts commit"
 )
 _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
-_SUBSCRIPTION: Final = "a subscription would write to one host alone; have a program write its rows through Django"
+_SUBSCRIPTION: Final = "a subscription would write to only one host; have a program write its rows through Django"
 _OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "commands", "fragments")}
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
@@ -144,14 +144,14 @@ def describe(sql: str) -> StatementInfo:
     }
     kind = _kind(word, words)
     is_notifying = kind is not StatementKind.SCHEMA and is_rewritten(words)
-    begin = _BEGIN.fullmatch(_phrase(words)) if kind is StatementKind.BEGIN else None
     is_definition = kind is StatementKind.SCHEMA and not (word == "SELECT" or words.has(("TABLE",)))
     effects = NO_EFFECTS if is_definition else session_effects.of_statement(words)
+    calls_set_config = words.has(("SET_CONFIG",), ("(",))
     return StatementInfo(
         kind=kind,
         word=word,
-        refusal=refusal and f"{word} is refused: {refusal}",
-        modes=(begin and begin["modes"]) or "",
+        refusal=f"{word} is refused: {refusal}" if refusal else "",
+        modes=_modes(words) if kind is StatementKind.BEGIN else "",
         chains=kind in _GRAMMAR and words.has(("AND",), ("CHAIN",)),
         runs_prepared=_runs_prepared(word, words),
         needs_primary=is_notifying or word in _PINNING or words.has(("FOR",), _LOCKS) or words.has(_WRITES + _CLOCKS),
@@ -159,16 +159,12 @@ def describe(sql: str) -> StatementInfo:
         prevents_prepare=words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
         may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
-        names_in_values=words.has(("SET_CONFIG", "CURRENT_SETTING"), ("(",))
-        and any(token.text.startswith("%") for token in tokens),
-        sets_context=kind is StatementKind.SESSION
-        or words.has(("SET_CONFIG",), ("(",))
-        or Effect.SETTING in effects.flags,
+        names_in_values=_may_name_setting_in_parameter(words),
+        sets_context=kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
         effects=effects,
         names_in_code=frozenset(session_effects.names_in(sql) if word == "DO" else ()),
         is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
-        names_read_only=(word == "SET" and words.has(("READ",), ("ONLY",)))
-        or any(token.text.lower() == "transaction_read_only" for token in tokens),
+        names_read_only=_names_access_mode(word, words),
         names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
         is_rewritten=is_notifying,
         is_concurrent=_concurrently(words) >= 0,
@@ -179,6 +175,22 @@ def describe(sql: str) -> StatementInfo:
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
         ),
     )
+
+
+def _modes(words: Words) -> str:
+    begin = _BEGIN.fullmatch(_phrase(words))
+    return begin["modes"] if begin and begin["modes"] else ""
+
+
+def _may_name_setting_in_parameter(words: Words) -> bool:
+    has_call = words.has(("SET_CONFIG", "CURRENT_SETTING"), ("(",))
+    return has_call and any(token.text.startswith("%") for token in words.tokens)
+
+
+def _names_access_mode(word: str, words: Words) -> bool:
+    if word == "SET" and words.has(("READ",), ("ONLY",)):
+        return True
+    return any(token.text.lower() == "transaction_read_only" for token in words.tokens)
 
 
 def _is_indirect(sql: str, name: Token) -> bool:
@@ -300,7 +312,7 @@ def _concurrently(words: Words) -> int:
     return words.find(("CONCURRENTLY",)) if words[0] in ("CREATE", "DROP", "ALTER", "REFRESH") else -1
 
 
-def replayable(sql: str) -> str:
+def without_concurrently(sql: str) -> str:
     """Return a schema statement as it runs in an entry, which is one transaction and so cannot be concurrent."""
     words = Words(postgresql_tokens(sql))
     if (position := _concurrently(words)) < 0:

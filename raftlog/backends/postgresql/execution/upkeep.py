@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from raftlog.apply.transactions.write_set import UpkeepStatement
-from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.tokens import postgresql_tokens, without_comments
 
 WORDS = ("ANALYZE", "ANALYSE", "VACUUM")
@@ -15,15 +16,10 @@ def after_statement(transaction: Transaction, sql: str) -> None:
     """Call this once the statement has succeeded on this connection."""
     router = transaction.router
     session = router.last if transaction.in_autocommit and router.is_pinned else transaction.session
-    (((search_path, role),),) = session.run("SELECT current_setting('search_path'), current_user")
-    origin = router.node_of(session)
-
-    def send() -> None:
-        if not transaction.log.is_inline:
-            transaction.propose_upkeep(UpkeepStatement(without_full(sql), search_path, origin, role))
-
-    if not session.has_temporary:
-        transaction.when_committed(send)
+    search_path, role = session.fetch_row("SELECT current_setting('search_path'), current_user")
+    if not session.has_temporary:  # otherwise the statement may be about a table that other hosts do not have
+        statement = UpkeepStatement(without_full(sql), search_path, router.node_of(session), role)
+        transaction.when_committed(partial(transaction.replication.propose_upkeep, transaction, statement))
 
 
 def without_full(sql: str) -> str:

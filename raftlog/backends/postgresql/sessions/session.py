@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import errors
@@ -21,10 +21,11 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.rows import tuple_row
 
+from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.changes import Capture
-from raftlog.backends.postgresql.pooling import KEEP_ALIVE, parameters_for
-from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, start_session
+from raftlog.backends.postgresql.sessions.pooling import KEEP_ALIVE, parameters_for
+from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, describe_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
 from raftlog.backends.postgresql.sql.session_effects import Effect
 from raftlog.utils import clock
@@ -42,27 +43,37 @@ SELECT pg_my_temp_schema() <> 0,
     SELECT FROM pg_depend WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, pg_my_temp_schema())
     UNION ALL SELECT FROM pg_prepared_statements WHERE from_sql
     UNION ALL SELECT FROM pg_cursors WHERE is_holdable AND name !~ '^_django_curs_')"""
-# Behind a pooler, any session may run the next transaction, so each must remember its own epoch.
+# A template for str.format(). Behind a pooler, any session may run the next transaction, so each must remember its own epoch.
 _DISCARD_IF_OUTDATED: Final = """DO $$ BEGIN
     IF current_setting('raftlog.epoch', true) IS DISTINCT FROM '{epoch}' THEN
         DISCARD SEQUENCES;
         SET raftlog.epoch = {epoch};
     END IF;
-END $$;"""
+END $$"""
+# Switches idle_session_timeout off, and returns the value with which SET restores it.
 _SUSPEND_IDLE_TIMEOUT: Final = """
 SELECT CASE source WHEN 'session' THEN setting ELSE 'DEFAULT' END FROM pg_settings WHERE name = 'idle_session_timeout';
 SET idle_session_timeout = 0"""
+# The OIDs of a type and of its array. The last row is for the type that the search path finds.
 _OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname = %s ORDER BY pg_type_is_visible(oid)"
 
-# By Session.database: the schema's version, its catalog, and when a session last saw that version.
-_catalogs: dict[str, tuple[int, Catalog, float]] = {}
+
+class _CachedCatalog(NamedTuple):
+    version: int  # of the schema
+    catalog: Catalog
+    seen_at: float  # when a session last saw that version
+
+
+_catalogs: dict[str, _CachedCatalog] = {}  # by Session.database
 
 
 class _OwnCursor(psycopg.Cursor[Any]):
     """SQL without parameters may have several statements, which a project's `prepare_threshold` must not prepare."""
 
     def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
-        return super().execute(query, params, **options | ({} if params else {"prepare": False}))
+        if not params:
+            options["prepare"] = False
+        return super().execute(query, params, **options)
 
 
 class Session:
@@ -71,8 +82,11 @@ class Session:
     def __init__(self, connection: Any, address: str = "") -> None:
         self.connection, self.address = connection, address
         self.cursor: psycopg.Cursor[Any] = _OwnCursor(connection, row_factory=tuple_row)
-        project_schema, self.database, connection.has_pooler, self.idle_timeout = start_session(self.cursor)
-        self.schema = Schema(self.cursor, project_schema)
+        info = describe_session(self.cursor)
+        connection.has_pooler = info.has_pooler
+        self.database = info.database
+        self.idle_timeout = info.idle_timeout
+        self.schema = Schema(self.cursor, info.project_schema)
         self.capture = Capture(self.cursor, self.schema)
         self.pid = 0 if connection.has_pooler else connection.pgconn.backend_pid
         self.has_settings = False  # whether settings have been made or copied here
@@ -90,7 +104,16 @@ class Session:
     def run(self, sql: str) -> list[list[Any]]:
         """Send raftlog's own statements in one message, and return the rows of each one that is a query."""
         cursor = self.cursor.execute(sql.encode(self.connection.info.encoding), prepare=False)
-        return [self.rows_of(result) for result in cursor._results if result.status == ExecStatus.TUPLES_OK]
+        results = psycopg_internals.results_of(cursor)
+        return [self.rows_of(result) for result in results if result.status == ExecStatus.TUPLES_OK]
+
+    def fetch_row(self, sql: str) -> tuple[Any, ...]:
+        """Like run(), but return only the first row of the first query."""
+        row: tuple[Any, ...] = self.run(sql)[0][0]
+        return row
+
+    def fetch_value(self, sql: str) -> Any:
+        return self.fetch_row(sql)[0]
 
     def rows_of(self, result: PGresult) -> list[Any]:
         """Convert the result of one of raftlog's own queries, which an application's cursor may have sent."""
@@ -101,6 +124,11 @@ class Session:
     @property
     def status(self) -> TransactionStatus:
         return _STATUSES[self.connection.pgconn.transaction_status]
+
+    @property
+    def user(self) -> bytes:
+        """The session user, which the server reports whenever it changes."""
+        return self.connection.pgconn.parameter_status(b"session_authorization") or b""
 
     @property
     def is_pinned(self) -> bool:
@@ -127,7 +155,7 @@ class Session:
     def discarding_sequences(self, epoch: int) -> str:
         """Return SQL that drops the values which the session has cached in an earlier epoch (rule: sessions)."""
         if self.connection.has_pooler:
-            return _DISCARD_IF_OUTDATED.format(epoch=epoch)
+            return _DISCARD_IF_OUTDATED.format(epoch=epoch) + ";"
         return "" if self.epoch in (0, epoch) else "DISCARD SEQUENCES;"
 
     def copy_settings(self, source: Session, names: Iterable[str]) -> None:
@@ -136,11 +164,11 @@ class Session:
         self.keep_alive()
 
     def note_idle_timeout(self) -> None:
-        (((self.idle_timeout,),),) = self.run(f"SELECT {IDLE_TIMEOUT}")
+        self.idle_timeout = self.fetch_value(f"SELECT {IDLE_TIMEOUT}")
 
     def suspend_idle_timeout(self) -> None:
         if self.idle_timeout and not (self._suspended_timeout or self.connection.has_pooler):
-            (((self._suspended_timeout,),),) = self.run(_SUSPEND_IDLE_TIMEOUT)
+            self._suspended_timeout = self.fetch_value(_SUSPEND_IDLE_TIMEOUT)
 
     def resume_idle_timeout(self) -> None:
         value, self._suspended_timeout = self._suspended_timeout, ""
@@ -155,27 +183,28 @@ class Session:
 
     # The catalog
 
-    def see(self, version: int | None) -> None:
+    def use_schema_version(self, version: int | None) -> None:
         """Use the process's cache for a result of raftlog.schema_version()."""
         if version is None:
             self.schema.forget()
             return
-        known, catalog, _ = _catalogs.get(self.database) or (0, Catalog(), 0.0)
+        cached = _catalogs.get(self.database)
+        catalog = cached.catalog if cached is not None and cached.version == version else Catalog()
         if len(_catalogs) > MAX_DATABASES:
             _catalogs.clear()
-        _catalogs[self.database] = version, (catalog := catalog if known == version else Catalog()), clock.monotonic()
+        _catalogs[self.database] = _CachedCatalog(version, catalog, clock.monotonic())
         self.schema.share(version, catalog)
 
     def refresh_schema(self, max_age: float = CATALOG_AGE) -> None:
         """Outside a transaction, bring `schema` up to date."""
-        version, catalog, seen_at = _catalogs.get(self.database) or (0, Catalog(), -inf)
-        if clock.monotonic() - seen_at < max_age:
-            self.schema.share(version, catalog)
+        cached = _catalogs.get(self.database)
+        if cached is not None and clock.monotonic() - cached.seen_at < max_age:
+            self.schema.share(cached.version, cached.catalog)
             return
         try:
-            self.see(self.run("SELECT raftlog.schema_version()")[0][0][0])
+            self.use_schema_version(self.fetch_value("SELECT raftlog.schema_version()"))
         except (errors.InvalidSchemaName, errors.UndefinedFunction):  # no node has used this database yet
-            self.see(None)
+            self.use_schema_version(None)
 
     def schema_changed(self) -> None:
         """This connection has committed a change to the schema, or rolled one back."""
@@ -187,33 +216,23 @@ class Session:
 
     def adapt(self, adapters: AdaptersMap) -> AdaptersMap:
         """Return adapters for this server, given some that have the OIDs of any server for the project's own types."""
-        if max(adapters._loaders[0], default=0) < FIRST_OWN_OID:
+        oids = psycopg_internals.loader_oids(adapters)
+        if max(oids, default=0) < FIRST_OWN_OID:
             return adapters
-        moved: dict[int, int] = {}
-        for info in filter(None, (adapters.types.get(oid) for oid in adapters._loaders[0] if oid >= FIRST_OWN_OID)):
-            if info.name not in self._oids and (rows := settings.query(self.cursor, _OIDS, info.name)):
-                self._oids[info.name] = rows[-1]
-            moved |= dict(zip((info.oid, info.array_oid), self._oids.get(info.name, ()), strict=False))
-        moved.pop(0, None)  # Django registers only the array type of citext
-        return adapters if all(old == new for old, new in moved.items()) else _renumbered(adapters, moved)
+        new_oids: dict[int, int] = {}
+        for oid in oids:
+            info = adapters.types.get(oid) if oid >= FIRST_OWN_OID else None
+            if info is not None and (found := self._oids_of(info.name)):
+                new_oids[info.oid], new_oids[info.array_oid] = found
+        new_oids.pop(0, None)  # Django registers only the array type of citext
+        if all(old == new for old, new in new_oids.items()):
+            return adapters
+        return psycopg_internals.renumber_adapters(adapters, new_oids)
 
-
-def _renumbered(adapters: AdaptersMap, moved: dict[int, int]) -> AdaptersMap:
-    def renumber(adapter: Any, attribute: str) -> Any:
-        oid = getattr(adapter, attribute, 0)
-        return type(adapter.__name__, (adapter,), {attribute: moved[oid]}) if oid in moved else adapter
-
-    new = AdaptersMap(adapters)
-    new._loaders = [
-        {oid: loader for oid, loader in loaders.items() if oid not in moved}
-        | {moved[oid]: renumber(loader, "base_oid") for oid, loader in loaders.items() if oid in moved}
-        for loaders in adapters._loaders
-    ]
-    new._dumpers = {
-        style: {kind: renumber(dumper, "oid") for kind, dumper in dumpers.items()}
-        for style, dumpers in adapters._dumpers.items()
-    }
-    return new
+    def _oids_of(self, type_name: str) -> tuple[int, int] | None:
+        if type_name not in self._oids and (rows := settings.query(self.cursor, _OIDS, type_name)):
+            self._oids[type_name] = rows[-1]
+        return self._oids.get(type_name)
 
 
 def open_remote(connection_class: Any, parameters: dict[str, Any], address: str) -> Session:

@@ -18,10 +18,10 @@ from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import decode_recent
 from raftlog.apply.transactions.write_set import Primary
-from raftlog.backends.postgresql import sessions
+from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.primary import failover, gate
-from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sessions.session import Session, open_remote
 from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
@@ -29,12 +29,6 @@ from raftlog.utils import clock, forks, staleness
 
 RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
 PINGS_PER_IDLE_TIMEOUT: Final = 10  # at most, to keep the session that a busy connection is not using
-# The first transaction waits until the server has everything that this host may have seen, and must not fix the
-# snapshot of the second.
-_ENTER: Final = (
-    "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; SELECT * FROM raftlog.enter({}); "
-    "SELECT raftlog.require_open({}); COMMIT"
-)
 _NOT_READY: Final = (
     psycopg.OperationalError,
     errors.UndefinedTable,
@@ -70,12 +64,24 @@ def primary_of(session: Session) -> Primary | None:
     return decode_recent(rows[0][0]).primary if rows and rows[0][0] else None
 
 
+def _await_entry(index: int, epoch: int) -> str:
+    """Return SQL that waits until the server has applied an entry, and returns the last three fields of a Begun.
+
+    It is a transaction of its own, because it must not fix the snapshot of the application's.
+    """
+    return (
+        "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
+        f"SELECT * FROM raftlog.enter({index}); SELECT raftlog.require_open({epoch}); COMMIT"
+    )
+
+
 class Router:
     """The sessions of one connection. `parameters` are those with which it has connected."""
 
     def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any]) -> None:
         self.log = log
-        self.local = self.last = Session(connection)  # `last` ran the latest transaction
+        self.local = Session(connection)
+        self.last = self.local  # has run the latest transaction
         self.setting_names: set[str] = set()  # of the custom settings that the project may have made
         # Whether the application has used SET or LISTEN, beyond what Django does for each new connection.
         self.has_own_state = False
@@ -86,7 +92,7 @@ class Router:
         self._in_use = self.local  # between use() and release()
         self._newest = self.local  # has the current settings
         self._is_copied = True  # whether the other session has them too
-        self._must_copy = False  # whether they are known to differ, which a function in C does not show
+        self._must_copy = False  # whether they are known to differ, rather than only suspected to
         self._primary: Primary | None = None  # of the latest transaction
         self._has_given_up_state = False
         self._sets_idle_timeout = False  # whether a statement has ever set idle_session_timeout
@@ -98,7 +104,7 @@ class Router:
 
     @property
     def reads_on_primary(self) -> bool:
-        """Whether all queries run there. pg_cancel_backend() does, so it can stop no others."""
+        """Whether all queries run there. If the application knows the process ID, it may want to cancel them by it."""
         return self.is_pinned or (self.is_pid_known and staleness.allowed(0.0) != inf)
 
     @property
@@ -111,7 +117,7 @@ class Router:
     def running(self) -> Session:
         """The session that is running a statement, or else the local one. Any thread may ask."""
         remote = self._remote
-        # The status alone would miss a statement that has just been sent, because libpq sets it afterwards.
+        # Checking only the status would miss a statement that has just been sent, because libpq sets it afterwards.
         if remote is not None and (self._in_use is remote or remote.status is TransactionStatus.ACTIVE):
             return remote
         return self.local
@@ -182,7 +188,7 @@ class Router:
 
     def check_pin(self) -> None:
         """Outside a transaction, raise psycopg.OperationalError if the session that pins the connection is lost."""
-        if self.is_pinned and not self.log.is_inline:
+        if self.is_pinned:
             self.log.read_index()
             self.last.has_ended()
             self._require_pin(self._look_up())
@@ -199,9 +205,6 @@ class Router:
     @forks.using_node  # uWSGI's master would stop its node again before that has chosen a primary
     def begin(self, modes: str) -> Begun:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
-        begin = f"BEGIN {modes}; {START}"
-        if self.log.is_inline:  # a test database
-            return Begun(self.local, 0, *self.local.run(f"{_ENTER.format(0, 0)}; {begin}")[0][0])
         self._is_cancelled = False
         primary = _primaries.get(self.local.database)
         index = 0 if self._has_everything(primary) else self.log.read_index()
@@ -210,7 +213,7 @@ class Router:
             if primary is not None:
                 self._primary = primary
                 try:
-                    return self._begin_on(primary, index, begin)
+                    return self._begin_on(primary, index, modes)
                 except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
                     self._close_if_terminated(error)
                     self.roll_back()
@@ -221,19 +224,21 @@ class Router:
                 raise errors.QueryCanceled("canceling statement due to user request")  # as PostgreSQL words it
             if clock.monotonic() > deadline:
                 raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check`")
-            known, primary = primary, self._look_up()
+            known = primary
+            primary = self._look_up()
             if primary == known:
                 self.log.wake_node()
                 clock.sleep(RETRY_INTERVAL)
             index = self.log.read_index()
 
-    def _begin_on(self, primary: Primary, index: int, begin: str) -> Begun:
-        session = self.last = self._session_for(primary)
+    def _begin_on(self, primary: Primary, index: int, modes: str) -> Begun:
+        session = self._session_for(primary)
+        self.last = session
         session.connection.watch = self._watch
         self.use(session)
-        enter = session.discarding_sequences(primary.epoch) + _ENTER.format(index, primary.epoch)
+        waiting = session.discarding_sequences(primary.epoch) + _await_entry(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
-        begun = Begun(session, primary.epoch, *session.run(f"{enter}; {begin}; {lock}")[0][0])
+        begun = Begun(session, primary.epoch, *session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}"))
         session.epoch, session.can_prepare = primary.epoch, begun.can_prepare
         return begun
 
@@ -307,14 +312,25 @@ class Router:
 
         If this host was the primary, its node has ended the session before it confirms the read.
         """
-        if self.log.is_inline or (accepts_lease and self._has_everything(self._primary)):
+        if accepts_lease and self._has_everything(self._primary):
             return
         self.log.read_index()
-        if self.last is not self.local and (now := self._look_up()) and now.address != self._primary.address:  # type: ignore[union-attr]
-            raise PrimaryLost(f"{now.node_id} has become the primary; nothing was changed. Retry the transaction")
+        if self.last is self.local:
+            return
+        assert self._primary is not None  # a remote session is opened only for a primary
+        latest = self._look_up()
+        if latest is not None and latest.address != self._primary.address:
+            raise PrimaryLost(f"{latest.node_id} has become the primary; nothing was changed. Retry the transaction")
+
+    def confirm_lock(self, begun: Begun) -> None:
+        """Check that the server which has granted an advisory lock to this transaction is still the primary."""
+        self.confirm(accepts_lease=False)
+        # confirm() relies on this host's node to end the session, but that may lack the privileges of its role.
+        if begun.session is self.local and not begun.can_prepare:
+            self.local.run(f"SELECT raftlog.require_open({begun.epoch})")
 
     def _watch(self) -> None:
-        """A statement waits. It would do so forever if the primary were gone, or if no node finished its commits."""
+        """Called while a statement waits, which it would do forever if the primary or its node were gone."""
         self.log.wake_node()
         self.confirm()
 
@@ -344,14 +360,16 @@ class Router:
         if address and self._remote is None:
             if self._look_up() != primary:  # connecting to a host that is gone takes seconds
                 raise PrimaryLost("it has been replaced")
-            self._attach(sessions.open_remote(type(self.local.connection), self._parameters, address))
+            self._attach(open_remote(type(self.local.connection), self._parameters, address))
         return self._remote or self.local
 
     def _attach(self, remote: Session) -> None:
         here, there = self.local.connection, remote.connection
-        there.interceptor, there.watch = here.interceptor, self._watch
+        there.local_transaction = here.local_transaction
+        there.watch = self._watch
         there.add_notice_handler(self._forward_notice)
-        self._remote = self.last = remote
+        self._remote = remote
+        self.last = remote
         differs = any(
             here.pgconn.parameter_status(name) != there.pgconn.parameter_status(name)
             for name in (b"TimeZone", b"client_encoding", b"default_transaction_read_only")
@@ -364,11 +382,28 @@ class Router:
         assert remote is not None
         self._has_given_up_state |= remote.is_pinned or (self._newest is remote and self._must_copy)
         self._remote, self._newest, self.last = None, self.local, self.local
-        vars(remote.connection).pop("interceptor", None)
+        vars(remote.connection).pop("local_transaction", None)
         remote.connection.close()
         if self._has_given_up_state:
             self.local.connection.close()  # the application must not continue without what that session had
 
     def _forward_notice(self, notice: Diagnostic) -> None:
-        for handler in self.local.connection._notice_handlers:
-            handler(notice)
+        psycopg_internals.call_notice_handlers(self.local.connection, notice)
+
+
+class InlineRouter(Router):
+    """For a test database, whose own server always runs the transactions, in epoch 0 and without preparing them."""
+
+    @forks.using_node
+    def begin(self, modes: str) -> Begun:
+        base, schema_version, _ = self.local.fetch_row(f"{_await_entry(0, 0)}; BEGIN {modes}; {START}")
+        return Begun(self.local, 0, base, schema_version, can_prepare=False)
+
+    def check_pin(self) -> None:
+        """The local session is the only one."""
+
+    def confirm(self, *, accepts_lease: bool = True) -> None:
+        """No other server can become the primary."""
+
+    def confirm_lock(self, begun: Begun) -> None:
+        """No other server can grant the lock."""

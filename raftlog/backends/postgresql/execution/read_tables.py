@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.table_schema import REPLICATED
-from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED
+from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.freshness import marks_of_names
 from raftlog.raft.server.lease_page import Lease
@@ -18,7 +18,7 @@ _EVERY_QUERY: Final = ""  # in place of a name
 # Each of the project's relations, and whether a query of it reads only its own rows. The project's objects have OIDs
 # from 16384. The system catalogs change only with a schema entry, which marks everything.
 _RELATIONS: Final = rf"""
-SELECT n.nspname, c.relname, {REPLICATED} AND NOT (c.relrowsecurity OR c.relhassubclass) AND c.relname !~ '^raftlog_'
+SELECT n.nspname, c.relname, {IS_REPLICATED} AND NOT (c.relrowsecurity OR c.relhassubclass) AND c.relname !~ '^raftlog_'
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S')"""
 # The names through which a query may run code that reads any table: the project's functions and domains, and the

@@ -12,13 +12,14 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 import psycopg
-from psycopg import errors, generators
+from psycopg import errors
 from psycopg.pq import ExecStatus, TransactionStatus
 
+from raftlog.backends.postgresql import psycopg_internals
 from raftlog.apply.transactions.write_set import FORMAT, Abort, WriteSet, encode_write_set
 from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.primary.prepared import finish_prepared
-from raftlog.backends.postgresql.sessions import Session
+from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
@@ -35,7 +36,7 @@ def roll_back(session: Session, gid: str) -> bool:
             _fetch_results(session)
         if session.status is not TransactionStatus.IDLE:
             session.run("ROLLBACK")
-        elif not gid.endswith(gate.UNPREPARED):
+        elif gate.is_prepared(gid):
             with suppress(errors.UndefinedObject):  # PREPARE has failed, or the node was first
                 finish_prepared(session.cursor, "ROLLBACK", gid)
         return True
@@ -44,7 +45,7 @@ def roll_back(session: Session, gid: str) -> bool:
 
 def resolve(session: Session, gid: str, log: TransactionLog) -> None:
     """End a transaction whose entry may or may not have been sent. If the entry is in the log, it still commits."""
-    if gid.endswith(gate.UNPREPARED):
+    if not gate.is_prepared(gid):
         _resolve_unprepared(session)
     elif not _ends_soon(session, gid):
         propose_abort(gid, log)
@@ -73,7 +74,7 @@ def _ends_soon(session: Session, gid: str) -> bool:
 
 
 def _resolve_unprepared(session: Session) -> None:
-    """It waits in the server for its entry. If it is cancelled and that entry follows, the node applies the rows."""
+    """Cancel a transaction that waits in the server for its entry. If that entry follows, the node applies the rows."""
     has_committed = session.status is TransactionStatus.IDLE
     if session.status is TransactionStatus.ACTIVE:
         with suppress(psycopg.Error), _limited(session):
@@ -91,7 +92,7 @@ def fetch_pending(session: Session) -> None:
 
 def _fetch_results(session: Session) -> bool:
     """Wait for the query that is under way, and return whether all of it has succeeded."""
-    results = session.connection.wait(generators.execute(session.connection.pgconn))
+    results = psycopg_internals.fetch_results(session.connection)
     return all(result.status != ExecStatus.FATAL_ERROR for result in results)
 
 
@@ -109,7 +110,8 @@ def _limited(session: Session) -> Iterator[None]:
             raise psycopg.OperationalError(f"the server has not answered for {TIMEOUT:g} s")
         _cancel(session)
 
-    before, session.connection.watch = session.connection.watch, watch
+    before = session.connection.watch
+    session.connection.watch = watch
     try:
         yield
     finally:

@@ -33,7 +33,7 @@ _BLOCKS_OTHERS: Final = (
 
 
 class TableReader:
-    """Implements fingerprints.differences.TableReader. Raises psycopg.Error where the database cannot be read."""
+    """Implements operations.divergence.differences.TableReader. Raises psycopg.Error where the database cannot be read."""
 
     def __init__(self, parameters: dict[str, Any]) -> None:
         self._connection = psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row)
@@ -116,7 +116,9 @@ class Snapshot(BaseSnapshot):
     ) -> Iterator[Image]:
         """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
         if table_schema.hidden_key:
-            key, bound, last = table_schema.image_text, "%s", ""
+            key = table_schema.image_text
+            bound = "%s"
+            last = ""
             parameters = [record(values) for _, values in bounds]
         else:
             key = ", ".join(map(table_schema.comparable_column, table_schema.key))

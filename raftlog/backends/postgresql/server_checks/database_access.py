@@ -10,14 +10,15 @@ import ipaddress
 import math
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from django.db import connections
 
-from raftlog.backends.postgresql import connection_limits
+from raftlog.sql.files import load_sql
+from raftlog.backends.postgresql.server_checks import connection_limits
 from raftlog.conf import Settings, SettingsError, parse_address
 from raftlog.operations.ask import ask, in_parallel
 from raftlog.operations.status.reach import MAX_TIMEOUT
@@ -28,12 +29,7 @@ TRY: Final = "try_database_servers"
 Found = dict[str, Any]  # the result of describe(), or of one connection of try_servers()
 Attempts = dict[str, dict[str, Found]]  # the member whose server it is -> the member that connected -> the result
 
-_SETTINGS: Final = ("listen_addresses", "max_connections", "max_prepared_transactions", "ssl")
-_COLUMNS: Final = ("identity", "database", "role", *_SETTINGS, *connection_limits.COLUMNS)
-_IDENTITY: Final = "extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_database()"
-_QUERY: Final = f"SELECT {_IDENTITY}, current_database(), session_user, " + ", ".join(
-    [*(f"current_setting('{name}')" for name in _SETTINGS), *(f"({sql})" for sql in connection_limits.COLUMNS.values())]
-)
+_SQL: Final = load_sql(__name__)
 
 
 def is_needed(settings: Settings, members: Mapping[str, str]) -> bool:
@@ -44,7 +40,7 @@ def describe(settings: Settings, timeout: float) -> Found:
     """Return this host's published address and its server's settings, or an "error". A node's response to DESCRIBE."""
     from psycopg.conninfo import conninfo_to_dict
 
-    from raftlog.backends.postgresql import pooling
+    from raftlog.backends.postgresql.sessions import pooling
 
     try:
         found = _inspect(_own_parameters(settings) | pooling.direct_parameters(), timeout)
@@ -65,7 +61,7 @@ def describe(settings: Settings, timeout: float) -> Found:
 
 def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float) -> dict[str, Found]:
     """Connect to each published address as this host's applications would. A node's response to TRY."""
-    from raftlog.backends.postgresql import pooling
+    from raftlog.backends.postgresql.sessions import pooling
 
     own, timeout = _own_parameters(settings), min(timeout, MAX_TIMEOUT)
     parameters = {name: pooling.parameters_for(own, each) for name, each in addresses.items()}
@@ -83,7 +79,8 @@ def _inspect(parameters: dict[str, Any], timeout: float) -> Found:
     parameters = parameters | {"cursor_factory": psycopg.Cursor, "connect_timeout": math.ceil(timeout)}
     try:
         with psycopg.connect(**parameters, autocommit=True) as connection:
-            found = dict(zip(_COLUMNS, connection.execute(_QUERY).fetchall()[0], strict=True))
+            cursor = connection.cursor(row_factory=psycopg.rows.dict_row)
+            (found,) = cursor.execute(_SQL["describe_server"].encode()).fetchall()
             is_private = connection.pgconn.ssl_in_use or connection.info.host.startswith("/")
             return found | {"error": "", "is_private": is_private}
     except psycopg.Error as error:
@@ -93,15 +90,16 @@ def _inspect(parameters: dict[str, Any], timeout: float) -> Found:
 def survey(settings: Settings, members: Mapping[str, str], timeout: float) -> tuple[dict[str, Found], Attempts]:
     """Describe and try all servers. This host needs no node, but others are left out unless theirs responds."""
 
-    def on(node_id: str, request: str, **arguments: Any) -> Any:
+    def run_on(node_id: str, request: str, **arguments: Any) -> Any:
         if node_id == settings.node_id:
-            return (describe if request == DESCRIBE else try_servers)(settings, timeout=timeout, **arguments)
+            function: Callable[..., Any] = describe if request == DESCRIBE else try_servers
+            return function(settings, timeout=timeout, **arguments)
         return ask(settings, request, {"timeout": timeout, **arguments}, target=members[node_id], timeout=timeout + 2)
 
-    servers = in_parallel(lambda name: on(name, DESCRIBE), members, 2 * timeout + 2)
+    servers = in_parallel(lambda name: run_on(name, DESCRIBE), members, 2 * timeout + 2)
     addresses = {name: server["address"] for name, server in servers.items() if not server["error"]}
     others = {name: {other: each for other, each in addresses.items() if other != name} for name in sorted(servers)}
-    tried = in_parallel(lambda name: on(name, TRY, addresses=others[name]), others, timeout + 3)
+    tried = in_parallel(lambda name: run_on(name, TRY, addresses=others[name]), others, timeout + 3)
     return servers, {name: {by: tried[by][name] for by in sorted(tried) if by != name} for name in addresses}
 
 

@@ -16,20 +16,6 @@ DEFAULT_MAX_CONNECTIONS: Final = 100
 DEFAULT_RESERVED: Final = 3
 _DEFAULT_POOL_SIZE: Final = 4  # psycopg's
 
-# Name -> SQL, for what a server reports about itself. -1 means no limit, and a superuser has none of these two.
-COLUMNS: Final = {
-    "reserved": "SELECT sum(setting::int) FROM pg_settings "
-    "WHERE name IN ('superuser_reserved_connections', 'reserved_connections')",
-    "role_limit": "SELECT CASE WHEN rolsuper THEN -1 ELSE rolconnlimit END FROM pg_roles WHERE rolname = session_user",
-    "database_limit": "SELECT CASE WHEN rolsuper THEN -1 ELSE datconnlimit END FROM pg_roles, pg_database "
-    "WHERE rolname = session_user AND datname = current_database()",
-    # Sessions from elsewhere are counted on their own hosts. Without privileges, another role's address reads as NULL.
-    "own_sessions": "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND usesysid IS NOT NULL "
-    "AND client_addr IS NOT DISTINCT FROM inet_client_addr()",
-    "other_sessions": "SELECT count(*) FROM pg_stat_activity WHERE datname <> current_database() "
-    "AND usesysid IS NOT NULL",
-}
-
 
 class Limit(NamedTuple):
     """One limit of a server, what the cluster needs of it, and how to raise it to that."""
@@ -66,11 +52,14 @@ def limits(server: Mapping[str, Any], applications: int, members: int) -> Iterat
     formula = f"{applications} for the applications of all hosts + {needed - applications} for the nodes"
     reserved, others = int(server["reserved"]), int(server["other_sessions"])
     total = needed + reserved + others
+    total_formula = f"{formula} + {reserved} reserved"
+    if others:
+        total_formula += f" + {others} for other databases"
     yield Limit(
         "max_connections",
         int(server["max_connections"]),
         total,
-        f"{formula} + {reserved} reserved" + (f" + {others} for other databases" if others else ""),
+        total_formula,
         f"Set it to at least {total} in postgresql.conf",
     )
     for kind in ("role", "database"):

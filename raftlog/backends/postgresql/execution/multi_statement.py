@@ -1,0 +1,64 @@
+"""Runs a string of several statements one at a time, because each may need another route.
+
+All results are left on the cursor, as psycopg does. Rule: transaction statements.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raftlog.backends.postgresql import psycopg_internals
+from raftlog.backends.postgresql.execution import transaction_statements
+from raftlog.backends.postgresql.execution.call import Call
+from raftlog.backends.postgresql.sql.statements import CONTROL, describe
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+
+
+def run(transaction: Transaction, call: Call, execute: Callable[..., None]) -> None:
+    """`execute` is StatementInterceptor.execute(), which gets each of the statements."""
+    collector = psycopg_internals.ResultCollector(call.cursor)
+    row_counts = []
+
+    def send(sql: str, parameters: Any) -> None:
+        call.send(sql, parameters)
+        collector.add()
+
+    def run_part(part: str) -> None:
+        execute(part, None, call.cursor, send, is_many=call.is_many, is_part=True)
+        row_counts.append(call.cursor.rowcount)
+
+    parts = describe(call.merged_sql()).parts
+    if call.info.has_control:
+        transaction_statements.check_syntax(transaction, call)
+        _run_with_implicit_transactions(transaction, parts, run_part)
+    else:
+        for part in parts:
+            run_part(part)
+
+    collector.finish()
+    psycopg_internals.set_rowcount(call.cursor, row_counts[0])  # the result of a large statement does not have it
+
+
+def _run_with_implicit_transactions(
+    transaction: Transaction, parts: tuple[str, ...], run_part: Callable[[str], None]
+) -> None:
+    """As in PostgreSQL, statements outside an explicit transaction form an implicit one, which BEGIN makes explicit."""
+    is_implicit = False
+    try:
+        for part in parts:
+            info = describe(part)
+            if info.kind not in CONTROL:
+                if transaction.in_autocommit:
+                    transaction.ensure_open()
+                    is_implicit = True
+            elif is_implicit and (info.chains or info.savepoint):
+                transaction.rollback()  # so that PostgreSQL reports that it needs an explicit transaction
+            run_part(part)
+            if info.kind in CONTROL:
+                is_implicit = False
+        if is_implicit:
+            transaction.commit()
+    finally:
+        if is_implicit:
+            transaction.rollback()

@@ -1,0 +1,117 @@
+"""Begins, runs and prepares an INSERT, UPDATE or DELETE in autocommit mode with one message (rule: single writes).
+
+The message assumes what the session's last transaction has found: the epoch, the schema, and that it can be prepared.
+Its first query checks that. If anything is different, it is rolled back, and the statement takes the usual path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+import psycopg
+
+from raftlog.backends.postgresql.capture.changes import START
+from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
+from raftlog.backends.postgresql.execution import large_statements
+from raftlog.backends.postgresql.execution.call import Call
+from raftlog.backends.postgresql.schema.table_schema import Schema
+from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
+from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+from raftlog.sql.statements import StatementKind
+
+# A large transaction must not be prepared before its fragments are in the log, and a restart would use up the values of
+# a sequence. This is the limit for a statement's text together with its parameters, in characters.
+MAX_LENGTH: Final = 32 << 10
+MAX_UNMATCHED: Final = 1_000
+_SEQUENCE_FUNCTIONS: Final = frozenset({"nextval", "setval"})
+
+# The statements that changed no row when they last ran. Preparing them would cost two flushes of the server's log,
+# where the stock backend has none. It is only a hint, so threads share it without a lock.
+_unmatched: set[str] = set()
+
+
+def try_to_run(transaction: Transaction, call: Call) -> bool:
+    """Run the statement in a new transaction, and prepare that. The caller commits it.
+
+    Returns False if the statement must take the usual path. It has then had no effect, and no transaction is open.
+    """
+    router = transaction.router
+    if not (call.can_share_message and router.can_resume and _is_candidate(call)):
+        return False
+    try:
+        if not (_runs_no_code(call.info, router.last.schema) and transaction.open_for_single_write()):
+            return False
+    except psycopg.OperationalError:  # the session was lost while it was idle
+        router.release()
+        return False
+
+    has_run = _send(transaction, call)
+    # A large transaction should be prepared only after its fragments are in the log, so it starts again. An INSERT
+    # does not, because that would use up the values of a sequence.
+    if has_run and (transaction.session.capture.is_small or call.info.word == "INSERT"):
+        return True
+    transaction.rollback()
+    return False
+
+
+def note_result(sql: str, *, has_changes: bool) -> None:
+    """Remember whether a write in autocommit mode has changed any row, whichever path it took."""
+    if has_changes:
+        _unmatched.discard(sql)
+        return
+    if len(_unmatched) >= MAX_UNMATCHED:
+        _unmatched.clear()
+    _unmatched.add(sql)
+
+
+def _is_candidate(call: Call) -> bool:
+    """Return whether the statement's own text allows it to be sent as a single write."""
+    info = call.info
+    if info.kind is not StatementKind.WRITE or info.word not in ("INSERT", "UPDATE", "DELETE"):
+        return False
+    if call.sql in _unmatched:
+        return False
+    if info.may_pin or info.prevents_prepare or info.sets_context or info.is_rewritten or info.effects != NO_EFFECTS:
+        return False
+    if "with" in info.words or (info.word == "INSERT" and "select" in info.words):
+        return False
+    if any(name in _SEQUENCE_FUNCTIONS or "advisory" in name for name in info.calls):
+        return False
+    values = call.parameters.values() if isinstance(call.parameters, Mapping) else call.parameters or ()
+    length_of_values = sum(len(value) for value in values if isinstance(value, str | bytes | list))
+    return len(call.sql) + length_of_values <= MAX_LENGTH
+
+
+def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
+    functions, tables = schema.code()
+    if not (info.calls.isdisjoint(functions) and info.words.isdisjoint(tables)):
+        return False
+    return info.words.isdisjoint(schema.views()) and schema.session_effects(info.words) == NO_EFFECTS
+
+
+def _send(transaction: Transaction, call: Call) -> bool:
+    """Returns False if the message has failed for a reason that the statement would not meet on the usual path."""
+    session = transaction.session
+    beginning = [f"{session.discarding_sequences(session.epoch)}BEGIN", START]
+    if large_statements.may_be_large(session.schema, call):
+        beginning.append(large_statements.row_limit())
+    beginning.append(f"SELECT raftlog.admit({session.epoch}, {session.schema.version})")
+
+    call.cursor.use_session(session)
+    try:
+        transaction.prepare_with(partial(call.run_between, "; ".join(beginning)))
+    except psycopg.Error as error:
+        if not _is_due_to_the_message(error):
+            raise
+        return False
+    return True
+
+
+def _is_due_to_the_message(error: psycopg.Error) -> bool:
+    diagnostics = error.diag
+    if error.sqlstate == MANY_ROWS or diagnostics.statement_position is not None:
+        return True
+    return "raftlog.admit(" in (diagnostics.context or "") and diagnostics.severity_nonlocalized == "ERROR"

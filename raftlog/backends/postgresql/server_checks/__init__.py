@@ -1,0 +1,1 @@
+"""Checks for `raft check` and `raft deploy` that the members' servers are configured to work as a cluster."""

@@ -1,0 +1,40 @@
+"""Aborts a transaction on the server, so that a statement that raftlog fails has the effects of a failed statement."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Final, NoReturn
+
+import psycopg
+from psycopg import errors
+from psycopg.pq import TransactionStatus
+
+from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
+from raftlog.backends.postgresql.sessions.session import Session
+from raftlog.exceptions.database import NotReplicable
+
+ABORT: Final = "DO $$ BEGIN RAISE 'raftlog aborts this transaction, whose last statement has failed'; END $$"
+
+
+def refuse_and_abort(session: Session, reason: str) -> NoReturn:
+    """Fail a statement that has already run, as an error of the server would."""
+    with suppress(errors.RaiseException):
+        session.run(ABORT)
+    raise NotReplicable(reason)
+
+
+@contextmanager
+def abort_on_error(session: Session, savepoint: str) -> Iterator[None]:
+    """Wrap a statement that runs in one of raftlog's savepoints.
+
+    An error aborts only that savepoint. Without it, the enclosing transaction or savepoint would have been aborted and
+    would have released its locks, so that is done here.
+    """
+    try:
+        yield
+    except psycopg.Error as error:
+        if error.sqlstate != MANY_ROWS and session.status is TransactionStatus.INERROR:
+            with suppress(errors.RaiseException):
+                session.run(f"ROLLBACK TO {savepoint}; RELEASE {savepoint}; {ABORT}")
+        raise

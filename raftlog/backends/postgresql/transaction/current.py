@@ -1,0 +1,160 @@
+"""What is known about a connection's current transaction. Its statements add to this, and its commit reads it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import psycopg
+
+from raftlog.apply.transactions.write_set import CommandResult
+from raftlog.backends.postgresql.capture import settings
+from raftlog.backends.postgresql.schema.altering import Altering
+from raftlog.backends.postgresql.sessions.router import Begun, Router
+from raftlog.backends.postgresql.sql.session_effects import LISTED, NO_EFFECTS, Effect, SessionEffects, combine
+from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.backends.postgresql.transaction.pending import PendingActions
+from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
+from raftlog.sql.statements import StatementKind
+
+_NOTHING: Final = Effect(0)
+
+
+@dataclass(slots=True)
+class PossibleEffects:
+    """What a transaction's statements may have done, beside what is captured. A rollback to a savepoint resets none."""
+
+    # It may have written, notified or used a sequence, so the commit has to ask the server.
+    may_write: bool = False
+    # One of its statements was meant to write, whether or not it has found a row.
+    has_write_statement: bool = False
+    # It may have run the project's functions or triggers.
+    ran_code: bool = False
+    # It may have become read-only after it had written.
+    may_be_read_only: bool = False
+    # It has done something after which PostgreSQL refuses PREPARE TRANSACTION.
+    prevents_prepare: bool = False
+    # It may hold an advisory lock of the kind that ends with the transaction.
+    has_advisory_lock: bool = False
+    # It may have left something in its session that cannot be copied to another, or have removed such a thing.
+    may_pin: bool = False
+    # It may have changed a setting beyond its own end.
+    sets_context: bool = False
+    # What it leaves in its session, as far as the text of its statements and of the project's functions shows.
+    in_session: Effect = _NOTHING
+
+
+class CurrentTransaction:
+    """A connection gets a new one whenever a transaction ends. Until begin(), it stands for the local session."""
+
+    def __init__(self, router: Router) -> None:
+        self.router = router
+        self.session = router.local  # where its statements run
+        self.begun = Begun(router.local, epoch=0, base=0, schema_version=None, can_prepare=False)
+        self.first_user = b""  # the session user when it began
+        self.effects = PossibleEffects()
+        self.pending = PendingActions()
+        self.altered: Altering | None = None  # from its first schema statement on
+        self.command: CommandResult | None = None  # of the queued command that it runs
+        self._has_recent_base = False  # see update_base()
+
+    def begin(self, begun: Begun) -> None:
+        self.begun = begun
+        self.session = begun.session
+        self.first_user = begun.session.user
+
+    def read_settings(self) -> dict[str, str]:
+        """Return the settings under which other hosts must repeat the next statement."""
+        return settings.read(self.session.cursor, self.router.setting_names)
+
+    def start_altering(self) -> Altering:
+        if self.altered is None:
+            self.altered = Altering(self.session)
+        return self.altered
+
+    def update_base(self) -> None:
+        """Call this before a statement that may move a sequence back (rule: sequences).
+
+        The other hosts follow only if no entry after the base has changed rows. The primary's apply metadata, from
+        which the base was taken, may lack the latest commits.
+        """
+        if not self._has_recent_base:
+            self.begun = self.begun._replace(base=max(self.begun.base, self.router.log.read_index()))
+            self._has_recent_base = True
+
+    # The effects of statements
+
+    def note_statement(self, info: StatementInfo) -> bool:
+        """Note what a statement is about to do. Returns whether it may run the project's functions or triggers."""
+        effects = self.effects
+        effects.may_pin |= info.may_pin
+        effects.prevents_prepare |= info.prevents_prepare
+        effects.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
+        effects.sets_context |= info.sets_context and not info.is_local
+        self.note_session_effects(info.effects)
+        if info.kind is StatementKind.SCHEMA or info.word == "TRUNCATE" or "setval" in info.calls:
+            self.update_base()
+
+        # These statements take no snapshot, but a query of the catalog would fix the transaction's.
+        if info.kind is StatementKind.SESSION or info.word in ("LOCK", "SHOW"):
+            return False
+        return self._note_stored_code(info)
+
+    def _note_stored_code(self, info: StatementInfo) -> bool:
+        """Note the effects of the functions, triggers and views that a statement names. Returns whether code runs."""
+        schema = self.session.schema
+        is_schema_statement = info.kind is StatementKind.SCHEMA
+        writes = info.kind is not StatementKind.READ or info.needs_primary
+        named_views = info.words & schema.views()
+        if not is_schema_statement:
+            reached = (info.words | info.names_in_code) if writes else (info.calls | named_views)
+            self.note_session_effects(schema.session_effects(reached))
+        self.effects.may_write |= writes or schema.needs_primary(info.words, info.calls)
+
+        if is_schema_statement:  # every host runs it, and its code too
+            return False
+        if info.kind is StatementKind.CODE or schema.needs_primary(named_views, frozenset()):
+            return True  # such a view may call any function
+        functions, tables = schema.code()
+        return not info.calls.isdisjoint(functions) or (writes and not info.words.isdisjoint(tables))
+
+    def note_session_effects(self, effects: SessionEffects) -> None:
+        if effects != NO_EFFECTS:
+            self.effects.in_session = combine(self.effects.in_session, effects.flags)
+            # Even SET LOCAL has a lasting effect on a new custom setting, which is then empty instead of unknown.
+            self.effects.sets_context |= self.router.note_effects(effects)
+
+    def note_read_only_savepoint(self, name: str) -> None:
+        """The transaction may have become read-only in this savepoint of raftlog's, which the commit must release."""
+        self.pending.add_savepoint(name)
+        self.effects.may_be_read_only = True
+
+    # What it leaves in its session (rule: sessions)
+
+    def assume_session_state(self) -> None:
+        """Count what the transaction may have left in its session, in case that is lost before it can be asked."""
+        left = self.effects.in_session
+        if self.effects.may_pin:
+            left |= Effect.OBJECT
+        self.session.assume(left)
+        if Effect.SETTING in left:
+            self.router.settings_changed(self.session)
+
+    def check_session_state(self) -> None:
+        """After its end, copy the settings that it has left in its session, and ask whether it has pinned that."""
+        session = self.session
+        effects = self.effects
+        self.assume_session_state()
+        with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):
+            if effects.sets_context or effects.ran_code or Effect.SETTING in effects.in_session:
+                self.router.settings_changed(session, is_certain=False)
+                session.keep_alive()
+                self.router.use(self.router.local)
+            if effects.may_pin or effects.ran_code or effects.in_session & LISTED:
+                session.note_state()
+            # A second call has nothing left to ask.
+            effects.sets_context = False
+            effects.may_pin = False
+            effects.ran_code = False
+            effects.in_session = _NOTHING

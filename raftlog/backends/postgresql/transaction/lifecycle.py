@@ -1,0 +1,430 @@
+"""Begins and ends the transactions of one connection, and notices when the primary is lost (rules: primary, commit).
+
+A transaction runs on the primary's server, under that server's locks. current.py has what is known about it, and
+commit.py commits it through the log.
+
+As usual in Django, only one thread uses the connection at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from typing import Any, Final
+
+import psycopg
+from psycopg import errors
+from psycopg.pq import TransactionStatus
+
+from raftlog.apply.applying import is_applying, runs_command
+from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.write_set import WriteSet
+from raftlog.backends.postgresql.apply.applier import BEGIN_APPLY, TransactionApplier
+from raftlog.backends.postgresql.apply.unblocker import Unblocker
+from raftlog.backends.postgresql.primary import failover, gate
+from raftlog.backends.postgresql.primary.node_death import NodeWatch
+from raftlog.backends.postgresql.replication import replication_for
+from raftlog.backends.postgresql.sessions.router import STATE_LOST, Begun
+from raftlog.backends.postgresql.sessions.session import Session
+from raftlog.backends.postgresql.transaction.commit import Commit, SendWithEnding, explain_failure
+from raftlog.backends.postgresql.transaction.current import CurrentTransaction
+from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.client import effects
+from raftlog.client.rejections import retry_error
+from raftlog.client.retry import retry
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.client.waits import Wait, WaitEvent, count_conflict, reporter
+from raftlog.exceptions.database import (
+    NotReplicable,
+    PrimaryLost,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+)
+from raftlog.utils import clock
+
+ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes each time
+
+
+class Transaction(BaseTransaction):
+    """The transactions of one connection, one after the other. `parameters` are those with which it has connected."""
+
+    def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any], *, max_bytes: int) -> None:
+        super().__init__(log, max_bytes=max_bytes)
+        self.connection = connection
+        self.replication = replication_for(log)
+        self.router = self.replication.router_class(connection, log, parameters)
+        self.local = self.router.local
+        # The number of open internal() blocks. While any is open, statements bypass the interceptor.
+        self.internal_depth = 0
+        # Whether the connection applies the log, so that its transactions begin and commit on this host's server only.
+        # Changes: ApplyPort.
+        self.applies_log = False
+        # Only the node's connections have one.
+        self.unblocker: Unblocker | None = None
+        # Whether the latest commit has succeeded although the connection was closed during it.
+        self.is_loss_unreported = False
+        self._has_schema_editor = False
+        self._parameters = parameters
+        self._clear()
+
+    def _clear(self) -> None:
+        self.current = CurrentTransaction(self.router)
+        self._commit: Commit | None = None  # once the commit has begun
+        self._began_at = 0.0  # by the monotonic clock
+        self._activity: Wait | None = None  # tells those who wait for the transaction's locks whose they are
+        self._node_watch: NodeWatch | None = None
+        self._death = None
+        self.state = State.IDLE  # last, so that everything is cleared again if an exception interrupts this
+
+    @property
+    def session(self) -> Session:
+        """The session of the open transaction, or else the local one."""
+        return self.current.session
+
+    @cached_property
+    def applier(self) -> TransactionApplier:
+        return TransactionApplier(self.local.cursor, self.local.schema.project_schema)
+
+    def backend_pid(self) -> int:
+        """Return what pg_backend_pid() would, which requires a session on the primary."""
+        if self.applies_log:
+            return int(self.connection.pgconn.backend_pid)
+        if self.internal_depth:  # another thread asks while a statement runs
+            return int(self.router.running.connection.pgconn.backend_pid)
+        self.router.is_pid_known = True
+        if self.state is State.IDLE and not self.connection.closed:
+            self.replication.reach_primary(self._begin_and_roll_back)
+        return int(self.router.last.connection.pgconn.backend_pid)
+
+    def _begin_and_roll_back(self) -> None:
+        with self.request():
+            self.ensure_open()
+            self.rollback()
+
+    # raftlog's own statements
+
+    @contextmanager
+    def internal(self) -> Iterator[None]:
+        """Bypass the interceptor, for raftlog's own statements and for those that it has already handled."""
+        self.internal_depth += 1
+        try:
+            yield
+        finally:
+            self.internal_depth -= 1
+
+    def execute_internally(self, sql: str) -> Any:
+        """Return the rows of the last query in `sql`, or None if there is none."""
+        with self.internal():
+            results = self.session.run(sql)
+        return results[-1] if results else None
+
+    # Errors
+
+    @contextmanager
+    def request(self) -> Iterator[None]:
+        """Wrap a request from the application, and convert the errors after which it may retry into conflicts."""
+        self.internal_depth += 1
+        try:
+            yield
+        except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
+            self._on_error(error)
+            raise
+        finally:
+            self.internal_depth -= 1
+
+    def _on_error(self, error: Exception) -> None:
+        """Raise another exception if the application should see that instead."""
+        if self.applies_log:
+            self.applier.on_error(error)  # type: ignore[arg-type]
+        elif isinstance(error, errors.SerializationFailure):
+            effects.note_conflict()
+            count_conflict()
+            raise retry_error(str(error.diag.message_primary)) from error
+        elif self.state is not State.OPEN:
+            if isinstance(error, psycopg.Error) and self.connection.broken and failover.is_down(self._parameters):
+                effects.note_server_down(error)
+        elif _reports_lost_primary(error) or self.session.connection.closed:
+            self._die_with_session(error)
+
+    def _die_with_session(self, error: Exception) -> None:
+        """The open transaction has lost its session, or that is no longer on the primary."""
+        death = error
+        if isinstance(error, psycopg.Error) and (_reports_lost_primary(error) or self._is_failover(error)):
+            reason = f"the transaction has ended with its primary: {str(error).strip()}"
+            death = PrimaryLost(f"{reason}. Nothing was changed; retry")
+        had_lock = self.session.has_lock  # the transaction may have released it, which a rollback does not undo
+        self.die(death)
+
+        if isinstance(death, PrimaryLost):
+            if had_lock:
+                self.router.give_up_state()
+            death = self._error_after_failover(death)
+            self._death = death
+        effects.note_error(death)
+        if isinstance(death, psycopg.Error):  # with a single server, this error would have ended the connection
+            self.connection.close()
+        if death is not error:
+            raise death from error
+
+    def _error_after_failover(self, conflict: PrimaryLost) -> Exception:
+        """A conflict invites a retry, which must not run without the state that the session had (rule: sessions)."""
+        with suppress(psycopg.OperationalError, ReadNotConfirmed):
+            self.router.check_pin()
+        if not self.router.has_lost_state:
+            self.router.is_failed_over = self.connection.closed
+            return conflict
+        error = psycopg.OperationalError(STATE_LOST)
+        effects.note_server_down(error)
+        return error
+
+    def _is_failover(self, error: psycopg.Error) -> bool:
+        if self._commit is not None and self._commit.is_applied:  # it has committed, so it must not be retried
+            return False
+        if self._node_watch is not None and self._node_watch.has_terminated:
+            return True
+        age = clock.monotonic() - self._began_at
+        epoch = self.current.begun.epoch
+        return failover.is_failover(error, self._parameters, self.session.address, epoch, age, self._may_have_moved)
+
+    def _may_have_moved(self) -> bool:
+        try:
+            return self.router.has_moved()
+        except (ReadNotConfirmed, psycopg.OperationalError):
+            return True
+
+    # Begin
+
+    def ensure_open(self, *, writes: bool = False, modes: str = "") -> None:
+        """Begin a transaction on the server unless one is open. `modes` follow the BEGIN."""
+        if self.state is State.OPEN:
+            return
+        if self.applies_log:
+            self._begin_applying()
+            return
+        with Wait(WaitEvent.PRIMARY):
+            begun = self._begin(f"{self._connection_modes()} {modes}", writes=writes)
+        self._note_open(begun)
+        begun.session.use_schema_version(begun.schema_version)
+
+    def open_or_confirm(self, *, writes: bool) -> None:
+        """Before each statement, begin a transaction or check that the open one is still on the primary."""
+        if self.state is not State.OPEN:
+            self.ensure_open(writes=writes)
+        elif self.session.has_lock:  # a new primary may have granted the advisory lock to another session
+            self.router.confirm_lock(self.current.begun)
+        else:
+            self.router.confirm()
+
+    def open_for_single_write(self) -> bool:
+        """Like ensure_open(), but send nothing. Returns False if that is not possible (rule: single writes)."""
+        with Wait(WaitEvent.PRIMARY), _noting_failure(writes=True):
+            begun = self.router.resume()
+        if begun is None:
+            return False
+        self._note_open(begun)
+        return True
+
+    def _connection_modes(self) -> str:
+        """Return the modes that psycopg would add to a BEGIN, which it sends only outside autocommit mode."""
+        modes = []
+        if self._has_schema_editor:  # the entry must describe all rows of an altered table (schema/altering.py)
+            modes.append("ISOLATION LEVEL READ COMMITTED")
+        elif self.manual and self.connection.isolation_level:
+            modes.append(f"ISOLATION LEVEL {self.connection.isolation_level.name.replace('_', ' ')}")
+        if self.manual and self.connection.read_only is not None:
+            modes.append("READ ONLY" if self.connection.read_only else "READ WRITE")
+        return " ".join(modes)
+
+    def _begin(self, modes: str, *, writes: bool) -> Begun:
+        try:
+            with _noting_failure(writes=writes):
+                return self.router.begin(modes)
+        except (errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable):  # a new test database
+            self.router.roll_back()
+            self.applier.make_tables()
+            return self.router.begin(modes)
+
+    def _note_open(self, begun: Begun) -> None:
+        self.current.begin(begun)
+        self._began_at = clock.monotonic()
+        self._node_watch = NodeWatch(self.log, begun.session, self._parameters)
+        self._activity = reporter.add(Wait(None, str(begun.session.pid)))
+        self._activity.check = self._node_watch.check
+        self.state = State.OPEN
+
+    def _begin_applying(self) -> None:
+        if self.unblocker is not None:
+            self.unblocker.begun()
+        self.execute_internally(BEGIN_APPLY)
+        self.applier.begun()
+        self.state = State.OPEN
+
+    def lock_schema(self) -> None:
+        """Only note that a schema editor is open, because PostgreSQL's own locks order the migrations."""
+        self._has_schema_editor = True
+
+    def unlock_schema(self) -> None:
+        self._has_schema_editor = False
+
+    # Autocommit mode
+
+    def set_manual(self, manual: bool) -> None:
+        """Leave or enter autocommit mode. Entering it commits the open transaction, as psycopg2 did."""
+        if self.manual and not manual and self.state is not State.IDLE:
+            self.commit()
+        self.manual = manual
+
+    def run_and_commit(self, run: Callable[[], None]) -> None:
+        """Run a statement in a transaction of its own. If the primary changes meanwhile, run it on the new one."""
+
+        def attempt(number: int) -> None:
+            try:
+                with self.request():
+                    run()
+                self.commit()
+            finally:
+                self.rollback()
+
+        with effects.own_retries():
+            retry(attempt, self._may_try_again)
+
+    def _may_try_again(self, attempt: int, conflict: TransactionConflict) -> bool:
+        return isinstance(conflict, PrimaryLost) and attempt < ATTEMPTS and not self.connection.closed
+
+    # Commit
+
+    def check_may_end(self, *, has_changes: bool = False) -> None:
+        """Refuse a COMMIT or ROLLBACK in a command, and a write in its hooks."""
+        is_write_of_hook = has_changes and is_applying() and not runs_command()
+        if is_write_of_hook or not self.replication.may_end_transaction():
+            raise NotReplicable(
+                "a command cannot end its transaction, and its hooks cannot write; make all changes inside the "
+                "command, without COMMIT or ROLLBACK"
+            )
+
+    def prepare_with(self, send: SendWithEnding) -> None:
+        """Have `send` append the statements that prepare a single write to its message."""
+        self.current.effects.may_write = True
+        self.current.effects.has_write_statement = True
+        self._start_commit().prepare_with(send)
+
+    def commit(self) -> None:
+        """End the transaction, through the log if it changed anything. Raises an error unless it has committed."""
+        self.check_may_end(has_changes=self.session.capture.has_changes)
+        try:
+            with self.committing(), self.request():
+                if self.state is State.DEAD:
+                    self._end_dead()
+                elif self.state is State.OPEN and self._has_work_to_commit():
+                    self._commit_open()
+        except psycopg.Error as error:
+            if reason := explain_failure(error, self.current):
+                raise NotReplicable(reason) from error
+            raise
+        finally:
+            self._abandon()
+        self.is_loss_unreported = self.router.has_lost_state
+
+    def _has_work_to_commit(self) -> bool:
+        commit = self._commit
+        if commit is not None and commit.prepared_state is not None:
+            return True
+        # An OPEN transaction has a gid, or is idle on the server, only if an exception has interrupted its end.
+        if commit is not None and commit.gid:
+            return False
+        return self.session.status not in (TransactionStatus.INERROR, TransactionStatus.IDLE)
+
+    def _start_commit(self) -> Commit:
+        if self._commit is None:
+            self._commit = self.replication.commit_class(self.current, self)
+        return self._commit
+
+    def _commit_open(self) -> None:
+        commit = self._start_commit()
+        if self.applies_log:
+            commit.commit_without_entry()
+        else:
+            commit.run()
+
+    def send_write_set(self, write_set: WriteSet) -> ApplyResult:
+        return self._send(write_set)
+
+    def conflict_error(self, apply_result: ApplyResult) -> Exception:
+        return self._refused(apply_result)
+
+    def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
+        if self._commit is None:  # upkeep, outside a transaction
+            return self.log.commit(write_set, body, None, None)
+        return self._commit.send_entry(write_set, body)
+
+    # The end
+
+    def _abandon(self) -> None:
+        session = self.session
+        try:
+            if self.state is State.OPEN:
+                with self.internal():
+                    self._end_on_server(session)
+        except BaseException:
+            if session.status is not TransactionStatus.IDLE:  # or the next statement would continue the transaction
+                session.connection.pgconn.finish()
+            raise
+        finally:
+            if self.applies_log:
+                self.applier.schema.forget()
+            if self.unblocker is not None:
+                self.unblocker.ended()
+            if self.current.altered is not None:
+                session.schema_changed()
+                self.local.schema_changed()
+            if self._activity is not None:
+                reporter.current.pop(self._activity.id, None)
+            session.capture.clear()
+            self._upkeep.clear()
+            self._clear()
+
+    def _end_on_server(self, session: Session) -> None:
+        commit = self._commit
+        if commit is not None:
+            commit.release_locks()
+        if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and is left to the server
+            session.connection.pgconn.finish()
+
+        # If the session is lost and the transaction has no entry, whatever it did to the session was rolled back.
+        may_have_committed = commit is not None and (commit.is_proposed or commit.is_applied)
+        has_effects = may_have_committed or not session.connection.closed
+        if has_effects:
+            self.current.assume_session_state()
+        self.router.roll_back()
+        if has_effects and not session.connection.closed:
+            self.current.check_session_state()
+            self.router.release()
+        if commit is not None and commit.is_applied and self.connection.closed:
+            self.router.is_failed_over = True
+
+    def close(self) -> None:
+        """Call this once the connection is closed."""
+        self.router.close()
+        if "applier" in vars(self):
+            self.applier.close()
+        if self.unblocker is not None:
+            self.unblocker.stop()
+            # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
+            self.unblocker.join(1.0)
+
+
+def _reports_lost_primary(error: Exception) -> bool:
+    return isinstance(error, PrimaryLost) or getattr(error, "sqlstate", "") == gate.BEHIND
+
+
+@contextmanager
+def _noting_failure(*, writes: bool) -> Iterator[None]:
+    """Wrap the beginning of a transaction. If it `writes`, the error must say that nothing was done."""
+    try:
+        yield
+    except ReadNotConfirmed as error:
+        failure = TransactionNotProposed(f"nothing was done: {error}") if writes else error
+        effects.note_failure(failure)
+        raise failure from error.__cause__

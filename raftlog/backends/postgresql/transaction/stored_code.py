@@ -1,0 +1,127 @@
+"""Runs the project's functions and triggers in a savepoint, and finds out what they did (rule: stored code).
+
+The rows that they write are captured as usual. This is about everything else, which only the catalogs show.
+
+Runs in the connection's thread, inside its transaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from psycopg.pq import TransactionStatus
+
+from raftlog.apply.transactions.write_set import Statement
+from raftlog.backends.postgresql.schema import catalog_changes
+from raftlog.backends.postgresql.schema.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
+from raftlog.backends.postgresql.sessions.session import Session
+from raftlog.backends.postgresql.transaction.aborting import abort_on_error, refuse_and_abort
+from raftlog.backends.postgresql.transaction.current import CurrentTransaction
+from raftlog.exceptions.database import NotReplicable
+from raftlog.sql.files import load_sql
+
+_SQL: Final = load_sql(__name__)
+_BEGIN: Final = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
+_KEEP: Final = "CLOSE raftlog_before; RELEASE raftlog_code"
+_UNDO: Final = "ROLLBACK TO raftlog_code; RELEASE raftlog_code"
+
+USES_TEMPORARY_OBJECTS: Final = (
+    "a statement that changes the schema cannot use temporary objects too, because other hosts do not have them. "
+    "Create the table first, and fill it with INSERT"
+)
+_NOT_REPLICATED: Final = (
+    "the statement was rolled back, because its code has changed a role, database, tablespace, subscription or large "
+    "object, which other hosts would miss. Change those on each server through a separate connection, and use a bytea "
+    "column instead of a large object"
+)
+_UNREPEATABLE: Final = (
+    "a deferred trigger, or code that COPY runs, has changed the schema, which other hosts cannot repeat. Make that "
+    "change in a statement of its own, or in a trigger that fires during an INSERT, UPDATE or DELETE"
+)
+
+
+class SchemaChanged(NotReplicable):
+    """Code has changed the schema, and was rolled back. Its statement must run on every host, if it can."""
+
+
+def hides_rows(session: Session) -> bool:
+    """Return whether a TRUNCATE cannot be replicated as the rows that it removes."""
+    return bool(session.fetch_value(_SQL["hides_rows"]))
+
+
+def may_have_deferred_triggers(current: CurrentTransaction) -> bool:
+    """Return whether triggers of the project may be waiting for the commit."""
+    session = current.session
+    is_usable = session.status is TransactionStatus.INTRANS
+    return current.effects.ran_code and is_usable and session.schema.has_deferrable_triggers()
+
+
+@contextmanager
+def observe(current: CurrentTransaction) -> Iterator[None]:
+    """Wrap a statement that may run code. Raises SchemaChanged or NotReplicable."""
+    session = current.session
+    before = Counts(*session.fetch_row(_BEGIN))
+    try:
+        with abort_on_error(session, "raftlog_code"):
+            yield
+    except Exception:
+        if session.status is TransactionStatus.INTRANS:  # the client has failed, for example to adapt a parameter
+            session.run(_UNDO)
+        raise
+
+    after = Counts(*session.fetch_row(COUNT))
+    if after.not_replicated != before.not_replicated:
+        session.run(_UNDO)
+        refuse_and_abort(session, _NOT_REPLICATED)
+    refreshed = _refreshed_views(session) if after.compared != before.compared else []
+    if refreshed is None or after.unreadable != before.unreadable:
+        session.run(_UNDO)
+        raise SchemaChanged(_UNREPEATABLE)
+
+    if after.is_read_only and not before.is_read_only:  # releasing the savepoint would make it read-write again
+        session.run("CLOSE raftlog_before")
+        current.note_read_only_savepoint("raftlog_code")
+    else:
+        session.run(_KEEP)
+    for view in refreshed:
+        _note_refresh(current, view)
+
+
+@contextmanager
+def forbid_schema_changes(current: CurrentTransaction) -> Iterator[None]:
+    """Wrap a COPY or deferred triggers. Other hosts cannot repeat those, so they must not change the schema."""
+    try:
+        with observe(current):
+            yield
+    except SchemaChanged as error:
+        refuse_and_abort(current.session, str(error))
+
+
+def _refreshed_views(session: Session) -> list[Refilled] | None:
+    """Return the views that the code has refreshed, or None if its captured rows cannot describe its other effects."""
+    old_rows, new_rows, temporary_rows = session.run(f"FETCH raftlog_before; {STATE}; SELECT pg_my_temp_schema() <> 0")
+    before = CatalogState(*old_rows[0])
+    after = CatalogState(*new_rows[0])
+    session.has_temporary = temporary_rows[0][0]
+
+    refilled = catalog_changes.refilled(session.cursor, before, after)
+    views = [each for each in refilled if each.is_view]
+    has_truncated = views != refilled
+    if after.permanent == before.permanent and not (has_truncated and hides_rows(session)):
+        return views
+    if after.temporary != before.temporary or session.fetch_value(catalog_changes.USES_TEMPORARY):
+        session.run(_UNDO)
+        raise NotReplicable(USES_TEMPORARY_OBJECTS)
+    return None
+
+
+def _note_refresh(current: CurrentTransaction, view: Refilled) -> None:
+    """Have every host refresh a materialized view, after the rows captured so far."""
+    settings = current.read_settings()
+    # The code may have had another role, and the view's query runs as its owner anyway.
+    del settings["role"], settings["session_authorization"]
+    current.start_altering().note_refreshed(view.oid)
+    sql = f"REFRESH MATERIALIZED VIEW {view.sql_name} WITH {'DATA' if view.is_populated else 'NO DATA'}"
+    current.session.capture.note(Statement(sql, [], settings))

@@ -1,0 +1,122 @@
+"""Builds the write set of a transaction that is about to commit, from its captured changes and its final state."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.apply.metadata.changes import ChangeCollector
+from raftlog.apply.transactions.fingerprint import as_sum, row_number
+from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.write_set import (
+    FORMAT,
+    INSERT,
+    UPDATE,
+    Altered,
+    Captured,
+    Origin,
+    Replay,
+    SequencePositions,
+    WriteSet,
+)
+from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
+from raftlog.backends.postgresql.transaction.current import CurrentTransaction
+from raftlog.sql.files import load_sql
+
+_SQL: Final = load_sql(__name__)
+FINAL_STATE: Final = _SQL["final_state"]
+
+
+class FinalState(NamedTuple):
+    """What the server reports about a transaction that is about to commit."""
+
+    top: str  # of the stack of captured changes
+    sequences: str | None  # this and `counts` are described in capture/effects.sql
+    counts: str | None
+    schema_version: int | None
+    isolation: str
+    is_read_only: bool
+
+    @property
+    def has_snapshot(self) -> bool:
+        """Whether all of its statements see one snapshot."""
+        return not self.isolation.startswith("read ")
+
+
+def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) -> WriteSet:
+    """Call this last, because describing altered tables changes the transaction's settings. Raises NotReplicable."""
+    schema = current.session.schema
+    changes, table_schemas = current.session.capture.parse(final.counts)
+    builder = NetStepBuilder(table_schemas, schema.default_path)
+    summary = _Summary(table_schemas)
+    builder.add_all(summary.add_each(changes))
+    if final.sequences:
+        positions = msgspec.json.decode(final.sequences, type=list[tuple[str, int, bool]])
+        builder.add_all([SequencePositions(positions)])
+
+    altered: list[Altered] = []
+    views: list[str] = []
+    if current.altered is not None:
+        altered, views = current.altered.describe(has_snapshot=final.has_snapshot)
+
+    differences = {name: as_sum(total) for name, total in summary.differences.items()}
+    if altered:  # it may have written to a table, and then renamed or dropped it
+        differences = {name: difference for name, difference in differences.items() if schema.find(name)}
+    altered_tables = [each.table for each in altered if each.table not in views]
+    origin = Origin(
+        epoch=current.begun.epoch,
+        gid=gid,
+        differences=differences,
+        replayed=summary.replayed,
+        views=views,
+        changes=msgspec.msgpack.encode(summary.feed.finish(altered_tables)),
+        command=current.command,
+    )
+
+    steps = builder.all_steps()  # this completes the builder's flags and tables
+    return WriteSet(
+        format=FORMAT,
+        base=current.begun.base,
+        flags=builder.flags,
+        tables=builder.tables,
+        steps=steps,
+        read_tables=[],
+        read_rows=[],
+        altered=altered,
+        origin=origin,
+    )
+
+
+class _Summary:
+    """What every host records about a transaction: the parts of its Origin that depend on its rows."""
+
+    def __init__(self, table_schemas: dict[int, TableSchema]) -> None:
+        self._table_schemas = table_schemas
+        self.differences: dict[str, int] = defaultdict(int)  # by table: how much its fingerprint changes
+        self.replayed: list[str] = []
+        self.feed = ChangeCollector()
+
+    def add_each(self, changes: Iterable[Captured]) -> Iterator[Captured]:
+        """Add the changes while passing them on, because they may not all fit in memory."""
+        for change in changes:
+            if isinstance(change, Replay):
+                self.replayed.append(change.table)
+                self.feed.add_table(change.table, change.count)
+            elif isinstance(change, tuple):
+                operation, table_number, values = change
+                self._add_row(self._table_schemas[table_number], operation, values)
+            yield change
+
+    def _add_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
+        self.feed.captured(table_schema, operation, values)
+        if operation == INSERT:
+            difference = row_number(values)
+        elif operation == UPDATE:
+            width = len(table_schema.columns)
+            difference = row_number(values[width:]) - row_number(values[:width])
+        else:
+            difference = -row_number(values)
+        self.differences[table_schema.name] += difference
