@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any
 
 from raftlog.client import effects
 from raftlog.client.read_rounds import Confirmed, ReadRounds, _Request, current_rounds, not_confirmed
@@ -19,8 +18,7 @@ class PrimaryRounds(ReadRounds):
     """Sends `proposer.confirm_primary()` instead of `read()`, so the `up_to` of each answer is an epoch, or 0."""
 
     def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
-        proposer: Any = self.proposer
-        proposer.confirm_primary(timeout, done)
+        self.proposer.confirm_primary(timeout, done)
 
     def _answered(self, request: _Request, index: int, reason: str) -> None:
         self._send(self._end(request, not_confirmed(reason) if reason else Confirmed(index, request.as_of)))
@@ -37,11 +35,10 @@ def confirm_primary(timeout: float) -> int:
         rounds = current_rounds()
     except ReadNotConfirmed:  # this process cannot have a node, which the caller's read index reports
         return 0
-    proposer: Any = rounds.proposer
-    if rounds.is_alone() or not hasattr(proposer, "confirm_primary"):
+    if rounds.is_alone():
         return 0
     try:
-        return _rounds_of(proposer).wait(timeout).up_to
+        return _rounds_of(rounds.proposer).wait(timeout).up_to
     except ReadNotConfirmed as error:
         effects.note_failure(error)
         raise

@@ -180,6 +180,9 @@ class Inline:
     def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         done(self._last_index, "")
 
+    def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        done(0, "")
+
     def read_lease(self) -> None:
         return None
 

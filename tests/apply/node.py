@@ -83,6 +83,9 @@ class OneNode:
     def read_lease(self):
         return None
 
+    def confirm_primary(self, timeout, done):
+        done(0, "")
+
     def read(self, timeout, done, accepts_lease=False):
         """Confirm a read at once, at the last applied entry."""
         if self.unavailable:

@@ -24,7 +24,7 @@ def run_queue(known=registry) -> None:
     connection = connections["default"]
     while True:
         with local_reads(), connection.cursor() as cursor:
-            cursor.execute(queued_commands.FIRST.format(""))
+            cursor.execute(queued_commands.select_oldest("public"))
             entries = [Entry(*numbers, bytes(payload)) for *numbers, payload in cursor]
         if not entries:
             return

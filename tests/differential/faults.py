@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.certify import APPLIED
 from raftlog.backends.postgresql import interceptor as postgresql_control
-from raftlog.backends.postgresql.apply import applier as postgresql_applier
+from raftlog.backends.postgresql.apply import session_settings as postgresql_apply_settings
 from raftlog.backends.postgresql.capture import settings as postgresql_settings
 from raftlog.backends.postgresql.schema import altering as postgresql_altering
 from raftlog.backends.sqlite3.apply import project_triggers
@@ -82,10 +82,10 @@ def _hosts_compute_values() -> list[Patch]:
 
 @fault("triggers-fire-again", "the project's triggers fire where an entry is applied, too", sqlite3=47, postgresql=22)
 def _triggers_fire_again() -> list[Patch]:
-    enter = postgresql_applier._ENTER.replace("session_replication_role = replica", "session_replication_role = origin")
+    settings = postgresql_apply_settings._FOR_ENTRIES.replace("replication_role = replica", "replication_role = origin")
     return [
-        (postgresql_applier, "_ENTER", enter),
         (project_triggers, "switch_triggers", lambda connection, *, on: None),
+        (postgresql_apply_settings, "_FOR_ENTRIES", settings),
     ]
 
 

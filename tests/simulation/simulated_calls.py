@@ -59,6 +59,9 @@ class NodeCalls:
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         self._when_free(lambda: self.state.read(self.local_now() + timeout, done, accepts_lease=accepts_lease))
 
+    def confirm_primary(self, timeout: float, done: ReadDone) -> None:
+        done(0, "")  # the simulated hosts have no PostgreSQL
+
     def serve(self, request: Callable[[ConsensusState], None]) -> None:
         """Any other request of a process on this host."""
         self._when_free(lambda: request(self.state))

@@ -253,6 +253,9 @@ class AttachedNode:
     def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         self._nodes.client(self._nodes.pinned).read(timeout, done, accepts_lease=accepts_lease)
 
+    def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        self._nodes.client(self._nodes.pinned).confirm_primary(timeout, done)
+
     def read_lease(self) -> Lease | None:
         return self._nodes.client(self._nodes.pinned).read_lease()
 

@@ -32,6 +32,11 @@ class ApplyStatus(enum.IntEnum):
     INTEGRITY = 3
     # The database rejected a statement or row. `reason` starts with the name of Django's exception class.
     REFUSED = 4
+    # The remaining ones are conflicts too, so the transaction may be retried.
+    FRAGMENTS_EXPIRED = 5
+    OLD_EPOCH = 6  # PostgreSQL: the primary has changed since the transaction began
+    ABORTED = 7  # PostgreSQL: an Abort entry has rolled the transaction back
+    DUPLICATE_COMMAND = 8  # PostgreSQL: the transaction is that of a command which has already run
 
 
 class ApplyResult(NamedTuple):

@@ -31,7 +31,6 @@ from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
 FRAGMENT_BYTES: Final = 2 << 20  # the most that one entry carries
 # Microseconds of log time after its last fragment, until a transaction that was never committed is deleted.
 FRAGMENT_TTL: Final = 3600 * 1_000_000
-FRAGMENTS_EXPIRED: Final = "its fragments expired before it was committed"
 
 FRAGMENT_TABLE: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_fragments (stream {bytes} NOT NULL, part integer NOT NULL, start bigint NOT "
@@ -122,7 +121,7 @@ class FragmentStore:
         stream = fragments.stream
         [(size,)] = self._execute("SELECT sum(length(data)) FROM {} WHERE stream = ?", stream).fetchall()
         if size != fragments.size:
-            raise Refused(ApplyStatus.CONFLICT, FRAGMENTS_EXPIRED)
+            raise Refused(ApplyStatus.FRAGMENTS_EXPIRED, "its fragments expired before it was committed")
 
         def read(part: int) -> bytes:
             sql = "SELECT data FROM {} WHERE stream = ? AND part = ? ORDER BY start"

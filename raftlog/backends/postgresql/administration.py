@@ -20,34 +20,9 @@ from raftlog.backends.postgresql.snapshot import extension_tables, privileges
 from raftlog.backends.postgresql.snapshot.database import connected, dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
 from raftlog.snapshots.file import rename_durably
+from raftlog.sql.files import load_sql
 
-# The relations `c` of the project, in the schemas `n`. Those of extensions, such as PostGIS, are left out.
-_PROJECT_RELATIONS: Final = r"""
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\_%'
-    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"""
-_PROJECT_TABLES: Final = f"""
-SELECT n.nspname, c.relname {_PROJECT_RELATIONS}
-    AND c.relkind = 'r' AND c.relpersistence <> 't' AND c.relname NOT IN ({OWN_TABLES_SQL})
-ORDER BY 1, 2"""
-# The keyword and the name with which DROP removes each of them.
-_TABLES_AND_VIEWS: Final = f"""
-SELECT CASE c.relkind WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'TABLE' END,
-    format('%I.%I', n.nspname, c.relname) {_PROJECT_RELATIONS}
-    AND c.relkind IN ('r', 'p', 'v', 'm')"""
-_UNLOGGED: Final = f"""SELECT c.oid::regclass::text FROM pg_class c WHERE {IS_UNLOGGED}"""
-# The schemas that have raftlog's tables.
-_OWN_SCHEMAS: Final = """
-SELECT n.nspname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r'"""
-_BTREE_INDEXES: Final = r"""
-SELECT i.indexrelid::regclass::text FROM pg_index i JOIN pg_class c ON c.oid = i.indexrelid
-JOIN pg_am a ON a.oid = c.relam JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE a.amname = 'btree' AND i.indisvalid AND c.relpersistence = 'p' AND n.nspname NOT LIKE 'pg\_%%'"""
-# This session's role, if it may not switch triggers off.
-_LACKS_PRIVILEGE: Final = (
-    "SELECT quote_ident(user) WHERE NOT has_parameter_privilege('session_replication_role', 'SET')"
-)
+_SQL: Final = load_sql(__name__, own_table_names=OWN_TABLES_SQL, is_unlogged=IS_UNLOGGED)
 
 
 class DatabaseAdministration(Administration):
@@ -65,10 +40,10 @@ class DatabaseAdministration(Administration):
             yield lambda sql: raw.execute(sql.encode()).fetchall()
 
     def project_tables(self, query: Query) -> list[tuple[str, str]]:
-        return [(schema, name) for schema, name in query(_PROJECT_TABLES)]
+        return [(schema, name) for schema, name in query(_SQL["project_tables"])]
 
     def own_schemas(self, query: Query) -> list[str]:
-        return [schema for (schema,) in query(_OWN_SCHEMAS)]
+        return [schema for (schema,) in query(_SQL["own_schemas"])]
 
     def has_table(self, name: str) -> bool:
         with self.connection.cursor() as cursor:
@@ -87,7 +62,7 @@ class DatabaseAdministration(Administration):
             if cursor.fetchone() is None:
                 checked = "no checksum failures; indexes were not checked (that requires CREATE EXTENSION amcheck)"
                 return checked, problems
-            cursor.execute(_BTREE_INDEXES)
+            cursor.execute(_SQL["btree_indexes"])
             indexes = [name for (name,) in cursor.fetchall()]
             for name in indexes:
                 try:
@@ -103,12 +78,13 @@ class DatabaseAdministration(Administration):
             return dict(cursor.fetchall())
 
     def setup_problems(self) -> list[tuple[str, str]]:
-        problems, role_problems = [], self._role_problems()
+        problems = []
+        role_problems = self._role_problems()
         with self.querying() as query:
             if query("SHOW track_counts") != [("on",)]:
                 remedy = "It is off, so writes cannot be verified. Set it to on in postgresql.conf."
                 problems.append(("track_counts", remedy))
-            for (role,) in query(_LACKS_PRIVILEGE):
+            for (role,) in query(_SQL["role_without_privilege"]):
                 remedy = f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
                 problems.append(("privilege", remedy))
         return problems + [("privilege", problem) for problem in role_problems]
@@ -119,7 +95,7 @@ class DatabaseAdministration(Administration):
 
     def adoption_problem(self) -> str:
         with self.querying() as query:
-            unlogged = sorted(name for (name,) in query(_UNLOGGED))
+            unlogged = sorted(name for (name,) in query(_SQL["unlogged_relations"]))
         if unlogged:
             return (
                 f"raftlog cannot replicate {', '.join(unlogged)}, which would be emptied on a host that crashes. "
@@ -146,7 +122,7 @@ class DatabaseAdministration(Administration):
         """Dump the database, and then atomically drop every table and view, along with raftlog's schema."""
         self.connection.close()
         with self.connection.wrap_database_errors, connected(self.alias) as raw:
-            found = raw.execute(_TABLES_AND_VIEWS.encode()).fetchall()
+            found = raw.execute(_SQL["tables_and_views"].encode()).fetchall()
             if not found:
                 return []
             port_of(self.connection).end_transactions(raw)  # a prepared one would keep its locks forever

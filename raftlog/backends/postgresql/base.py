@@ -16,8 +16,6 @@ from django.db.backends.postgresql import base as stock
 from psycopg import IsolationLevel
 
 from raftlog.apply.port import TransactionPort
-from raftlog.backends.postgresql.transaction.lifecycle import Transaction
-from raftlog.backends.postgresql.replication import replication_for
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
@@ -25,6 +23,10 @@ from raftlog.backends.postgresql import overrides
 from raftlog.backends.postgresql.apply.apply_port import ApplyPort
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.primary import gate
+from raftlog.backends.postgresql.replication import replication_for
+from raftlog.backends.postgresql.schema.ownership import assign_own_objects
+from raftlog.backends.postgresql.schema.setup import SessionInfo, describe_session
 from raftlog.backends.postgresql.sessions.pooling import (
     NEEDS_DIRECT,
     direct_parameters,
@@ -32,10 +34,8 @@ from raftlog.backends.postgresql.sessions.pooling import (
     node_parameters,
     site_role,
 )
-from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.table_reader import TableReader
-from raftlog.backends.postgresql.schema.ownership import assign_own_objects
-from raftlog.backends.postgresql.schema.setup import SessionInfo, describe_session
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.client import effects
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import ApplyStopped

@@ -13,13 +13,13 @@ import psycopg
 from psycopg.adapt import AdaptersMap
 from psycopg.pq import TransactionStatus
 
-from raftlog.backends.postgresql import psycopg_internals
-from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.derived import guarded_cursor
+from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.interceptor import CLOSED, StatementInterceptor
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.client import in_flight
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions.database import NotReplicable
@@ -106,7 +106,7 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
     The session on the primary has this class too, and shares `local_transaction`.
     """
 
-    # DatabaseWrapper sets these two after it has connected. ApplyPort replaces the interceptor while the log is applied.
+    # DatabaseWrapper sets these two once it has connected. ApplyPort replaces the interceptor while it applies the log.
     local_transaction: Transaction
     interceptor: StatementInterceptor
     has_pooler = False  # whether it goes through PgBouncer or the like (sessions/pooling.py). Session sets it

@@ -33,7 +33,7 @@ _BLOCKS_OTHERS: Final = (
 
 
 class TableReader:
-    """Implements operations.divergence.differences.TableReader. Raises psycopg.Error where the database cannot be read."""
+    """Implements TableReader of operations/divergence/differences.py. Its methods raise psycopg.Error."""
 
     def __init__(self, parameters: dict[str, Any]) -> None:
         self._connection = psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row)

@@ -217,8 +217,6 @@ class Proposer(Protocol):
     A proposer that may need to connect first also has a `may_block()` method, which says whether a call would block.
     One whose node has disks also has `check_space(RequiredSpace)`, which blocks and returns why this host or a majority
     has no room, or "". One that can outlive its caller also has `note_upload()`; see node/disk_space.py.
-    One that serves PostgreSQL may have `confirm_primary()`. That is like read(), but waits only for this host's files,
-    and passes Raft.leader_epoch instead of an index.
     """
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
@@ -246,6 +244,12 @@ class Proposer(Protocol):
         NodeUnavailable.
 
         With `accepts_lease`, the node may rely on its read lease, and therefore on clocks. It also asks for one.
+        """
+
+    def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        """Like read(), but wait only for this host's files, and pass Raft.leader_epoch instead of an index.
+
+        Only PostgreSQL's transactions call this. The epoch 0 is always a safe answer (rule: primary first).
         """
 
     def read_lease(self) -> Lease | None:

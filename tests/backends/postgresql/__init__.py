@@ -144,9 +144,9 @@ class Running:
         self.connection = connections[alias]
 
     @property
-    def interceptor(self):
+    def local_transaction(self):
         self.connection.ensure_connection()
-        return self.connection.connection.interceptor
+        return self.connection.local_transaction
 
     def run(self, sql, *params):
         with self.connection.cursor() as cursor:
@@ -171,8 +171,8 @@ class Database(Running):
         self.replica = Replica(settings(1, SCHEMA))
         self.entries: list[tuple[int, bytes]] = []
         log.observers.append(self._take)
-        with self.interceptor.internal():
-            self.interceptor.applier.make_tables()
+        with self.local_transaction.internal():
+            self.local_transaction.applier.make_tables()
 
     def _take(self, index, body, apply_result) -> None:
         assert self.replica.applier.apply_alone(index, body) == apply_result

@@ -121,7 +121,7 @@ def test_a_role_that_may_not_switch_triggers_off_cannot_apply(host):
         with connect(host.connection.settings_dict) as raw:
             raw.execute(f"GRANT ALL ON DATABASE {name} TO {name}")
         with parameter_privileges_locked(), pytest.raises(ApplyStopped, match="GRANT SET ON PARAMETER"):
-            ApplyPort(limited.interceptor)
+            ApplyPort(limited.local_transaction)
     finally:
         limited.close()
         with connect(host.connection.settings_dict) as raw:

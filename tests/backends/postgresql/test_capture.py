@@ -134,7 +134,9 @@ def test_rows_that_the_server_has_not_counted_are_refused(host):
 def test_lastval_and_notices_are_the_applications_own(cluster):
     for expected, host in enumerate(cluster.hosts, 1):
         notices = []
-        host.interceptor.connection.add_notice_handler(lambda notice, to=notices: to.append(notice.message_primary))
+        host.local_transaction.connection.add_notice_handler(
+            lambda notice, to=notices: to.append(notice.message_primary)
+        )
         with transaction.atomic(host.alias):
             host.run("INSERT INTO child (note) VALUES (repeat('x', 10000))")
             host.run("DO $$ BEGIN RAISE NOTICE 'mine'; END $$")

@@ -176,7 +176,7 @@ def test_a_prepared_transaction_that_is_aborted_because_its_session_was_terminat
 
     def after_abort(write_set, *others):
         monkeypatch.undo()
-        terminate(primary.replica.connection, follower.interceptor.session.pid)
+        terminate(primary.replica.connection, follower.local_transaction.session.pid)
         cluster.append(Abort(write_set.origin.gid))
         return follower.commit(write_set, *others)
 

@@ -290,7 +290,7 @@ REFUSED = [
     ("SET session_replication_role = replica", "triggers"),
     ("SELECT set_config('session_replication_role', 'replica', false)", "change capture"),
     ("ALTER TABLE parent DISABLE TRIGGER raftlog_insert", "triggers"),
-    ("CREATE SUBSCRIPTION feed CONNECTION 'dbname=other' PUBLICATION rows WITH (connect = false)", "one host alone"),
+    ("CREATE SUBSCRIPTION feed CONNECTION 'dbname=other' PUBLICATION rows WITH (connect = false)", "only one host"),
     ("SELECT set_config('raftlog.capture', '', true)", "change capture"),
     ("SELECT set_config('shop.user', 'ann', true), set_config('raftlog.note', '', true)", "change capture"),
     ("UPDATE raftlog_appliedindex SET applied_index = 7", "belongs to raftlog"),

@@ -10,8 +10,8 @@ from django.db import Error, transaction
 
 from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.apply.transactions.write_set import Abort, decode_write_set
-from raftlog.backends.postgresql.transaction import interruption
 from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.transaction import interruption
 from raftlog.exceptions.database import TransactionNotProposed
 from tests.backends.postgresql import SCHEMA, Cluster, Host
 from tests.waiting import wait_until
@@ -176,7 +176,7 @@ def test_the_log_decides_about_an_entry_that_is_on_its_way(cluster, monkeypatch,
         follower.run(ADD)
     wait_until(lambda: not primary.replica.connection.execute(PREPARED).fetchall(), "the log has decided")
     for body in late:
-        assert commit(None, body, None, None).kind is ApplyStatus.CONFLICT
+        assert commit(None, body, None, None).kind is ApplyStatus.ABORTED
     assert follower.run(LOCK) == [(before + is_first,)]
 
 
@@ -187,13 +187,13 @@ def test_the_log_aborts_a_transaction_whose_session_behind_a_pooler_is_lost(clus
     def lose_session(write_set, *others):
         if write_set.origin is None:
             return commit(write_set, *others)
-        follower.interceptor.session.connection.pgconn.finish()
+        follower.local_transaction.session.connection.pgconn.finish()
         raise TransactionNotProposed("there is no leader")
 
     monkeypatch.setattr(follower, "commit", lose_session)
     with pytest.raises(TransactionNotProposed), transaction.atomic(follower.alias):  # noqa: PT012 (one block)
         follower.run(ADD)
-        follower.interceptor.session.pid = 0
+        follower.local_transaction.session.pid = 0
     wait_until(lambda: not primary.replica.connection.execute(PREPARED).fetchall(), "it is rolled back")
 
 

@@ -7,7 +7,6 @@ import pytest
 from django.db import transaction
 
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.backends.postgresql.apply.applier import ABORTED
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions, rewritten
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.postgresql import Cluster, connect, settings
@@ -122,7 +121,7 @@ def test_a_transaction_that_listens_receives_its_own_notifications_unless_it_fai
         host.run("LISTEN work; LISTEN done; NOTIFY work, %s", "own")
         host.run("SELECT pg_notify(%s, '100%%')", "work")
     assert received(host.connection.connection) == [("work", "own"), ("work", "100%")]
-    monkeypatch.setattr(host, "commit", lambda *entry: ApplyResult(ApplyStatus.CONFLICT, ABORTED))
+    monkeypatch.setattr(host, "commit", lambda *entry: ApplyResult(ApplyStatus.ABORTED, "its commit took too long"))
     with pytest.raises(TransactionConflict), transaction.atomic(host.name):
         host.run("UNLISTEN work; LISTEN more; NOTIFY work")
     assert sorted(host.run("SELECT pg_listening_channels()")) == [("done",), ("work",)]

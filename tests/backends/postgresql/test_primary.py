@@ -173,7 +173,7 @@ def test_an_abandoned_transaction_keeps_its_locks_until_the_log_aborts_it(cluste
         assert control.abandoned(0) == prepared(primary)
     cluster.append(Abort(*prepared(primary)))
     if late:
-        assert follower.commit(None, body, None, None).kind is ApplyStatus.CONFLICT
+        assert follower.commit(None, body, None, None).kind is ApplyStatus.ABORTED
     assert primary.run(COUNT) == [(0,)]
 
 
@@ -189,7 +189,7 @@ def test_after_a_crash_the_marker_shows_committed_rows_and_holds_back_snapshots(
     primary, follower, _ = cluster.hosts
     body = lose_proposal(follower, monkeypatch)
     primary.replica.connection.execute(f"COMMIT PREPARED '{prepared(primary)[0]}'")
-    monkeypatch.setattr(gate, "CUT_TIMEOUT", 0.05)
+    monkeypatch.setattr(gate, "CONSISTENT_TIMEOUT", 0.05)
     with connect(primary.connection.settings_dict) as raw:
         with pytest.raises(psycopg.OperationalError, match="not finished applying"):
             gate.begin_consistent(raw.execute)
@@ -231,7 +231,7 @@ def test_a_prepared_statement_of_an_old_epoch_is_rejected_and_runs_again_on_the_
 
     monkeypatch.setattr(follower, "commit", after_election)
     assert follower.run(ADD) == 1
-    assert [result.kind for result in new.apply_results[-2:]] == [ApplyStatus.CONFLICT, ApplyStatus.APPLIED]
+    assert [result.kind for result in new.apply_results[-2:]] == [ApplyStatus.OLD_EPOCH, ApplyStatus.APPLIED]
     assert follower.run(COUNT) == [(1,)]
 
 
@@ -411,7 +411,7 @@ def test_a_primary_that_crashed_during_a_commit_may_be_replaced_by_a_snapshot(cl
     primary, follower, _ = cluster.hosts
     comparison = Mock(open_reader=primary.connection.table_reader, driver_error=psycopg.Error, divergence=None)
     scanner = Scanner(Mock(), Mock(), comparison, None, None)
-    monkeypatch.setattr(gate, "CUT_TIMEOUT", 0.05)
+    monkeypatch.setattr(gate, "CONSISTENT_TIMEOUT", 0.05)
     monkeypatch.setattr(gate, "FINISH_TIMEOUT", 0.05)
     bodies = []
 

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.apply import confinement
-from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.backends.postgresql.schema import role_survey, roles
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.schema.ownership import assign_own_objects
+from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.exceptions import NodeUnavailable
 from raftlog.exceptions.database import NotReplicable
 from raftlog.operations.divergence.differences import remainders

@@ -62,7 +62,7 @@ def round_trips(tmp_path):
 
 
 def on_primary(host):
-    return host.interceptor.router.last.connection.pgconn
+    return host.local_transaction.router.last.connection.pgconn
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_a_single_write_notices_a_trigger_that_another_host_has_added(cluster, f
 
 
 def test_a_single_write_continues_on_a_new_session_if_the_idle_one_was_lost(cluster, follower):
-    admin, pid = cluster.primary.replica.connection, follower.interceptor.router.last.pid
+    admin, pid = cluster.primary.replica.connection, follower.local_transaction.router.last.pid
     admin.execute("SELECT pg_terminate_backend(%s)", [pid])
     wait_until(lambda: not admin.execute("SELECT FROM pg_stat_activity WHERE pid = %s", [pid]).rowcount)
     assert follower.run(ADD, "a") == 1
@@ -175,6 +175,7 @@ def test_a_sequence_goes_back_on_all_hosts_although_the_primarys_metadata_is_beh
     monkeypatch.setattr(follower, "read_index", lambda: len(cluster.entries))
     with transaction.atomic(follower.alias):
         follower.run("SELECT 1")
-        follower.interceptor._begun = follower.interceptor._begun._replace(base=1)
+        current = follower.local_transaction.current
+        current.begun = current.begun._replace(base=1)
         follower.run("SELECT setval('child_id_seq', 50)")
     assert follower.replica.connection.execute("SELECT last_value FROM child_id_seq").fetchall() == [(50,)]

@@ -148,11 +148,11 @@ def test_a_transaction_may_choose_its_modes_after_it_has_begun(follower):
 
 def test_raftlogs_own_queries_are_not_compiled_whatever_the_session_has_set(follower):
     follower.run("SET jit = on")
-    interceptor = follower.interceptor
+    local = follower.local_transaction
     with transaction.atomic(follower.name):
         follower.run("SELECT 1")
-        with interceptor.internal():
-            assert query(interceptor.session.cursor, "SELECT current_setting('jit')") == [("off",)]
+        with local.internal():
+            assert query(local.session.cursor, "SELECT current_setting('jit')") == [("off",)]
         assert follower.run("SHOW jit") == [("on",)]
 
 
@@ -188,7 +188,7 @@ def test_an_iterator_may_call_a_volatile_function_and_does_not_pin_its_connectio
     host.run("CREATE FUNCTION one() RETURNS int VOLATILE LANGUAGE sql AS 'SELECT 1'")
     assert iterate(host, "SELECT one()") == [(1,)]
     assert iterate(host, "TABLE clock") == [(False,)]
-    assert not host.interceptor.router.is_pinned
+    assert not host.local_transaction.router.is_pinned
 
 
 @pytest.mark.parametrize("call", ["add()", "nextval('parent_id_seq')"])
@@ -229,7 +229,7 @@ def test_vacuum_on_a_pinned_connection_runs_on_the_primary_and_then_on_its_own_h
 
 def test_a_connection_that_is_lost_while_the_primary_is_behind_raises_an_operational_error(cluster, monkeypatch):
     host = cluster.primary
-    router = host.interceptor.router
+    router = host.local_transaction.router
     cluster.primary_leads = False
     monkeypatch.setattr(host, "read_index", lambda: 1_000_000)
     monkeypatch.setattr(router, "roll_back", router.local.connection.close)

@@ -150,7 +150,7 @@ def test_hosts_give_the_values_of_one_server(cluster, name):
 
     def replicated(host):
         def run(sql):
-            if host.interceptor.in_autocommit:
+            if host.local_transaction.in_autocommit:
                 host.catch_up()
             found = [(create(host),)] if sql == ORM else host.run(sql)
             return found if isinstance(found, list) else None

@@ -180,7 +180,7 @@ def test_a_commit_succeeds_but_the_next_statement_reports_the_lost_session(clust
     def commit_and_lose(*entry):
         monkeypatch.undo()
         result = follower.commit(*entry)
-        terminate(cluster, follower.interceptor.session.pid)
+        terminate(cluster, follower.local_transaction.session.pid)
         return result
 
     follower.run(before)
@@ -247,7 +247,7 @@ def test_a_function_gets_no_lock_from_a_deposed_server(cluster, follower, monkey
 
 def test_a_connection_that_loses_its_local_session_releases_its_lock(cluster, follower):
     follower.run(LOCK)
-    terminate(cluster, follower.interceptor.local.pid)
+    terminate(cluster, follower.local_transaction.local.pid)
     with pytest.raises(OperationalError):
         follower.run("LISTEN news")
     assert_fails_until_closed(follower)
@@ -267,7 +267,7 @@ def test_a_health_check_replaces_a_lost_connection_between_requests(cluster, fol
 @pytest.mark.parametrize("has_pooler", [False, True])
 def test_cached_values_of_a_sequence_do_not_outlast_their_epoch(cluster, monkeypatch, has_pooler):
     first, second = cluster.hosts
-    monkeypatch.setattr(first.interceptor.connection, "has_pooler", has_pooler)
+    monkeypatch.setattr(first.local_transaction.connection, "has_pooler", has_pooler)
     take = "SELECT nextval('numbers') FROM generate_series(1, 3)"
     first.run(f"BEGIN; {take}; ROLLBACK")
     cluster.elect(second)
@@ -319,7 +319,7 @@ def assert_set(host, name, value="ann"):
 def test_the_name_of_a_setting_may_be_a_parameter(follower):
     follower.run("SELECT set_config(%s, %s, false)", "shop.a.b", "ann")
     assert_set(follower, "shop.a.b")
-    assert not follower.interceptor.router.is_pinned
+    assert not follower.local_transaction.router.is_pinned
     with follower.connection.cursor() as cursor:
         cursor.executemany("SELECT set_config(%s, %s, false)", [("shop.one", "ann"), ("shop.two", "ann")])
     assert_set(follower, "shop.two")
@@ -327,7 +327,7 @@ def test_the_name_of_a_setting_may_be_a_parameter(follower):
 
 def test_a_function_may_get_the_statement_as_a_parameter(follower):
     follower.run("SELECT run(%s)", "SELECT 1")
-    assert not follower.interceptor.router.is_pinned
+    assert not follower.local_transaction.router.is_pinned
     follower.run("SELECT run(%s)", "SET shop.tenant = ann")
     assert_set(follower, "shop.tenant")
 
@@ -443,7 +443,7 @@ def test_only_a_connection_that_is_idle_in_both_sessions_times_out(cluster, foll
             assert site.run("SHOW idle_session_timeout") == [("2s",)]
         assert site.run("SELECT currval('numbers')") == [(value,)]
 
-        pids = [site.interceptor.local.pid, site.interceptor.router.last.pid]
+        pids = [site.local_transaction.local.pid, site.local_transaction.router.last.pid]
         alive = "SELECT FROM pg_stat_activity WHERE pid = ANY(%s)"
         wait_until(lambda: not directly(cluster, alive, pids), "both sessions have timed out", timeout=30)
         assert_fails_until_closed(site)

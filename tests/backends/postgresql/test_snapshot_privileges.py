@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftlog.apply.transactions.write_set import UpkeepStatement
-from raftlog.backends.postgresql.sessions import pooling
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
+from raftlog.backends.postgresql.sessions import pooling
 from raftlog.backends.postgresql.snapshot.database import run_upkeep
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions import SnapshotError

@@ -117,7 +117,7 @@ UPDATE_BY_KEY = 'UPDATE "worded" SET "n" = %s WHERE "worded"."word" = %s'
 def test_a_connection_does_not_keep_the_values_of_its_updates(cluster):
     host = cluster.hosts[0]
     things(host).update(name="somebody@example.org")
-    assert "example.org" not in host.interceptor.router.setting_names
+    assert "example.org" not in host.local_transaction.router.setting_names
 
 
 @pytest.mark.parametrize("cluster", [3], indirect=True)

@@ -3,7 +3,7 @@
 from django.apps import AppConfig
 
 from raftlog.backends.postgresql.primary.gate import Gate
-from raftlog.backends.postgresql.transaction import Transaction
+from raftlog.backends.postgresql.transaction.commit import Commit
 from raftlog.client.node_log import NodeLog
 from raftlog.conf import load_settings
 from tests.processes import commit_steps as steps
@@ -13,8 +13,6 @@ def surround(owner, name, before, after=None):
     original, directory = getattr(owner, name), load_settings().data_dir.parent
 
     def surrounded(self, *arguments, **keywords):
-        if getattr(self, "applies", False):  # the node's own transaction
-            return original(self, *arguments, **keywords)
         steps.wait_if_asked(directory, before)
         result = original(self, *arguments, **keywords)
         if after:
@@ -28,6 +26,6 @@ class CommitStepsConfig(AppConfig):
     name = "tests.processes.commit_steps"
 
     def ready(self):
-        surround(Transaction, "_commit_open", steps.BEFORE_PREPARE)
+        surround(Commit, "run", steps.BEFORE_PREPARE)
         surround(NodeLog, "commit", steps.BEFORE_PROPOSAL)
         surround(Gate, "commit", steps.AFTER_PROPOSAL, steps.AFTER_COMMIT_PREPARED)

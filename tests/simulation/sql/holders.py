@@ -242,6 +242,6 @@ class Holders:
         if not hold.is_from_the_start or outcome.index != index:
             return
         result = decode_apply_result(outcome.result)
-        if result.kind in (ApplyStatus.CONFLICT, ApplyStatus.UNIQUE_CONFLICT):
+        if result.kind in (ApplyStatus.CONFLICT, ApplyStatus.UNIQUE_CONFLICT, ApplyStatus.FRAGMENTS_EXPIRED):
             text = f"entry {index} conflicts under {hold}: {result.reason}\n{attempt.text()}"
             raise Violation("an undisturbed holder keeps its lock", text)

@@ -96,6 +96,9 @@ class NodeConnection:
 
         self._submit(_Call(send, self._node.local_now() + timeout, done, partial(done, 0, "the node is down")))
 
+    def confirm_primary(self, timeout: float, done: ReadDone) -> None:
+        done(0, "")  # the simulated hosts have no PostgreSQL
+
     def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
         self._client.allocating()
         keys: AllocatedKeys | None = self._ask(

@@ -10,7 +10,7 @@ This runs in the connection's thread, without a lock.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
@@ -19,7 +19,6 @@ import msgspec
 import psycopg
 from psycopg import errors
 
-from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.apply.failures import describe_refusal, is_refusal
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.metadata.running_hash import encode_differences
@@ -27,7 +26,6 @@ from raftlog.apply.transactions.altered import adopt
 from raftlog.apply.transactions.applier import BaseApplier, BaseEntry
 from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, sum_of
-from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import (
     HAS_NOTIFICATIONS,
@@ -55,12 +53,11 @@ from raftlog.backends.postgresql.apply import check_constraints, confinement
 from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
 from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
+from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
 from raftlog.backends.postgresql.capture.proof import run_proved
-from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.primary.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.schema.rows import TableRows
@@ -235,14 +232,19 @@ class TransactionEntry(BaseEntry):
     """One entry that is being applied. BaseEntry documents the public methods."""
 
     def __init__(self, applier: TransactionApplier, index: int, write_set: WriteSet) -> None:
-        self.applier, self.index, self.write_set = applier, index, write_set
-        self.cursor, self.schema, self.versions = applier.cursor, applier.schema, applier.versions
+        self.applier = applier
+        self.index = index
+        self.write_set = write_set
+        self.cursor = applier.cursor
+        self.schema = applier.schema
+        self.versions = applier.versions
         self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
         self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
         self._differing: list[str] = []  # those of them whose rows differ from the primary's
 
     def run(self) -> ApplyResult:
-        write_set, origin = self.write_set, self.write_set.origin
+        write_set = self.write_set
+        origin = self.write_set.origin
         has_rows = origin is not None and self._admit(origin)
         if not write_set.flags & NEEDS_ONLY_PRIMARY or (origin is not None and origin.command is not None):
             self.applier.needs_commit = True
@@ -258,7 +260,8 @@ class TransactionEntry(BaseEntry):
 
     def _admit(self, origin: Origin) -> bool:
         """Raise Refused unless the transaction may commit. Returns whether this database now has its rows."""
-        applier, recent = self.applier, self.versions.open()
+        applier = self.applier
+        recent = self.versions.open()
         if origin.epoch != (recent.primary.epoch if recent.primary else 0):
             raise Refused(ApplyStatus.OLD_EPOCH, "the primary has changed since the transaction began")
         if origin.gid in recent.aborted:
@@ -316,7 +319,8 @@ class TransactionEntry(BaseEntry):
                     gate.open(self.index)
                 else:
                     gate.end_advisory_locks()
-        recent.primary, recent.aborted = Primary(step.node_id, step.address, self.index), ()
+        recent.primary = Primary(step.node_id, step.address, self.index)
+        recent.aborted = ()
 
     def _abort(self, step: Abort) -> None:
         recent = self.versions.open()
@@ -376,7 +380,8 @@ class TransactionEntry(BaseEntry):
 
     def _record(self, origin: Origin, *, has_rows: bool) -> None:
         """On the primary this must not touch the project's tables, which the next transaction may have locked."""
-        versions, index = self.versions, self.index
+        versions = self.versions
+        index = self.index
         for name, difference in origin.differences.items():
             versions.fold(name, index, int.from_bytes(difference, "big"), all_rows=False)
         for name in origin.replayed:

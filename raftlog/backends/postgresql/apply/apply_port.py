@@ -5,28 +5,23 @@ Runs in the connection's thread, which owns all fields.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from itertools import chain
 from typing import Any
 
 import psycopg
 
-from raftlog.backends.postgresql.transaction.lifecycle import Transaction
-from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.apply.port import Mode, RetryBatch, TransactionPort
 from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.write_set import CommandResult, Notifications, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply import queued_commands
+from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.apply.pipeline import MetadataCursor
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
-from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.interceptor import ApplyingInterceptor, StatementInterceptor
 from raftlog.backends.postgresql.schema.concurrent_index import rule_out_unfinished
-from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sql.statements import StatementInfo, describe
-from raftlog.backends.transaction import State
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
 

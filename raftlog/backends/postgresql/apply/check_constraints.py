@@ -18,74 +18,11 @@ import psycopg
 import psycopg.sql
 
 from raftlog.apply.failures import is_refusal
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words, postgresql_tokens
 
-# The constraints of some tables, and of the domains in their columns. The project's objects have OIDs from 16384.
-_CONSTRAINTS: Final = r"""
-WITH RECURSIVE
--- An inherited constraint can only be dropped from the parent, which drops it from all children.
-family (relation) AS (
-    SELECT unnest(%(tables)s::oid[])
-    UNION
-    SELECT CASE relation WHEN inhrelid THEN inhparent ELSE inhrelid END
-    FROM family JOIN pg_inherits ON relation IN (inhrelid, inhparent)
-),
-depths (relation, depth) AS (
-    SELECT relation, 0 FROM family
-    UNION
-    SELECT inhrelid, depth + 1 FROM depths JOIN pg_inherits ON inhparent = relation
-),
-used (type) AS (
-    SELECT reltype FROM pg_class WHERE oid = ANY(%(tables)s::oid[])
-    UNION
-    SELECT part FROM used JOIN pg_type t ON t.oid = used.type, LATERAL (
-        VALUES (t.typbasetype), (t.typelem)
-        UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = t.typrelid
-        UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)
-    ) AS parts (part)
-),
-checks AS (
-    SELECT k.*, (SELECT max(depth) FROM depths WHERE relation = conrelid) AS depth
-    FROM pg_constraint k
-    LEFT JOIN pg_class c ON c.oid = conrelid
-    LEFT JOIN pg_type t ON t.oid = contypid
-    WHERE contype IN ('c', 'n') AND k.oid >= 16384 AND pg_has_role(coalesce(relowner, typowner), 'USAGE')
-        AND (conrelid IN (TABLE family) OR contypid <> 0 AND contypid IN (TABLE used))
-),
--- The project's own functions count even if they are IMMUTABLE, because PostgreSQL does not verify that.
-unreliable AS (
-    SELECT conname, contypid FROM checks
-    WHERE NOT convalidated OR conbin::text ~ 'SQLVALUEFUNCTION|COERCEVIAIO|COERCETODOMAIN ' OR EXISTS (
-        SELECT FROM regexp_matches(conbin::text, ':(?:op)?funcid (\d+)', 'g') AS called
-        JOIN pg_proc p ON p.oid = called[1]::oid
-        WHERE provolatile <> 'i' OR p.oid >= 16384)
-)
-SELECT CASE contypid WHEN 0 THEN 'TABLE' ELSE 'DOMAIN' END,
-    CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END,
-    quote_ident(conname), pg_get_constraintdef(oid), obj_description(oid, 'pg_constraint'), convalidated, conislocal
-FROM checks WHERE (conname, contypid) IN (TABLE unreliable)
-ORDER BY depth, oid"""
+_SQL: Final = load_sql(__name__)
 _MAY_UPDATE_CATALOG: Final = "SELECT has_table_privilege('pg_catalog.pg_constraint', 'UPDATE')"
-_MARK_VALID: Final = """
-UPDATE pg_catalog.pg_constraint SET convalidated = true
-WHERE quote_ident(conname) = %(name)s
-    AND CASE %(kind)s WHEN 'TABLE' THEN conrelid = to_regclass(%(owner)s) ELSE contypid = to_regtype(%(owner)s) END"""
-_NOT_VALID: Final = """
-SELECT CASE contypid WHEN 0 THEN 'TABLE' ELSE 'DOMAIN' END,
-    CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END, quote_ident(conname)
-FROM pg_constraint WHERE contype = 'c' AND NOT convalidated ORDER BY oid"""
-# The constraint that VALIDATE CONSTRAINT names, with its copies in the tables that inherit it.
-_TO_VALIDATE: Final = """
-WITH RECURSIVE heirs (relation) AS (
-    SELECT to_regclass(%(owner)s)::oid WHERE %(kind)s = 'TABLE'
-    UNION
-    SELECT inhrelid FROM heirs JOIN pg_inherits ON inhparent = relation
-)
-SELECT %(kind)s, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END,
-    quote_ident(conname)
-FROM pg_constraint
-WHERE contype = 'c' AND conname = (parse_ident(%(name)s))[1]::name
-    AND CASE %(kind)s WHEN 'TABLE' THEN conrelid IN (TABLE heirs) ELSE contypid = to_regtype(%(owner)s) END"""
 
 
 class ConstraintName(NamedTuple):
@@ -114,7 +51,7 @@ class Constraint(NamedTuple):
 def suspended(cursor: psycopg.Cursor[Any], tables: Sequence[int]) -> Iterator[bool]:
     """Within this context, the tables with these OIDs accept old rows. Yields whether a constraint was suspended."""
     ((search_path,),) = cursor.execute("SHOW search_path").fetchall()
-    rows = cursor.execute(_CONSTRAINTS, {"tables": list(tables)}).fetchall()
+    rows = cursor.execute(_SQL["unreliable_constraints"], {"tables": list(tables)}).fetchall()
     constraints = [Constraint(ConstraintName(*row[:3]), *row[3:]) for row in rows]  # parents before their children
     local = [constraint for constraint in constraints if constraint.is_local]
     for constraint in local:
@@ -161,12 +98,14 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Call
         first = next(position for position in top[2:] if words[position] not in ("IF", "EXISTS", "ONLY"))
         owner = sql[words.tokens[first].start : words.tokens[top[-4]].stop]
         name = sql[words.tokens[top[-1]].start : words.tokens[top[-1]].stop]
-        found = cursor.execute(_TO_VALIDATE, ConstraintName(keywords[1], owner, name)._asdict()).fetchall()
+        found = cursor.execute(
+            _SQL["constraints_to_validate"], ConstraintName(keywords[1], owner, name)._asdict()
+        ).fetchall()
     elif "CHECK" in keywords and words.has(("ADD",), ("CHECK", "CONSTRAINT")):
-        before = set(cursor.execute(_NOT_VALID).fetchall())
+        before = set(cursor.execute(_SQL["not_valid_constraints"]).fetchall())
         last = max(position for position in range(len(words)) if words[position] != ";")
         execute(f"{sql[: words.tokens[last].stop]} NOT VALID")
-        found = [row for row in cursor.execute(_NOT_VALID).fetchall() if row not in before]
+        found = [row for row in cursor.execute(_SQL["not_valid_constraints"]).fetchall() if row not in before]
     else:
         return False
     for row in found:
@@ -177,7 +116,7 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Call
 def _mark_valid(cursor: psycopg.Cursor[Any], named: ConstraintName) -> None:
     """Only a superuser can do that without a check. For another role, a violated constraint stays NOT VALID."""
     if cursor.execute(_MAY_UPDATE_CATALOG).fetchall()[0][0]:
-        cursor.execute(_MARK_VALID, named._asdict())
+        cursor.execute(_SQL["mark_valid"], named._asdict())
     else:
         _attempt(cursor, partial(cursor.execute, f"{named.alter} VALIDATE CONSTRAINT {named.name}".encode()))
 

@@ -1,6 +1,6 @@
 """Keeps a repeated statement from gaining the privileges of the node's role (rule: roles).
 
-By itself, SET ROLE does not confine a statement, because its code can run RESET ROLE. Inside a SECURITY DEFINER function,
+SET ROLE is not enough for that, because the statement's code can run RESET ROLE. Inside a SECURITY DEFINER function,
 PostgreSQL forbids that. A statement of another login therefore runs in such a function, which its role owns and which
 exists only for that moment.
 
@@ -19,15 +19,10 @@ from psycopg.sql import quote
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.sql.statements import describe
+from raftlog.sql.files import load_sql
 
 _FUNCTION: Final = "raftlog.run_confined"
-# It has no search_path of its own, because the statement needs that of its origin. EXECUTE rejects a text that ends
-# with SELECT INTO, and a cursor that stayed open would run the rest of its query as the node.
-_CREATE: Final = f"""
-CREATE FUNCTION raftlog.run_confined(statement text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS $$
-BEGIN
-    EXECUTE pg_catalog.concat(statement, E'\\n; CLOSE ALL');
-END $$"""
+_SQL: Final = load_sql(__name__)
 
 
 @contextmanager
@@ -46,7 +41,7 @@ def runner(cursor: psycopg.Cursor[Any], step: Statement) -> Iterator[Callable[[s
 def _create_for(cursor: psycopg.Cursor[Any], role: str) -> None:
     """Only a role that may create a function in the schema can be made its owner."""
     ((may_create,),) = cursor.execute("SELECT has_schema_privilege(%s, 'raftlog', 'CREATE')", [role]).fetchall()
-    statements = [_CREATE, f"ALTER FUNCTION {_FUNCTION} OWNER TO {quoted(role)}"]
+    statements = [_SQL["run_confined_function"], f"ALTER FUNCTION {_FUNCTION} OWNER TO {quoted(role)}"]
     if not may_create:
         privilege = "CREATE ON SCHEMA raftlog"
         statements = [f"GRANT {privilege} TO {quoted(role)}", *statements, f"REVOKE {privilege} FROM {quoted(role)}"]

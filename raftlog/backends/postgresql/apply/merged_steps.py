@@ -39,7 +39,8 @@ class MergedSteps:
     """What one transaction has yet to write. Call flush() before it commits, and before the search path changes."""
 
     def __init__(self, cursor: Pipeline, rows: TableRows) -> None:
-        self._cursor, self._rows = cursor, rows
+        self._cursor = cursor
+        self._rows = rows
         self._tables: dict[PostgreSQLTable, _TableSteps] = {}
         self._moves: dict[str, list[_Move]] = {}  # by sequence, in order
         self.markers: list[str] = []  # the gids of those to delete
@@ -77,7 +78,8 @@ class MergedSteps:
                 self._cursor.defer(sequences.MOVE, [name, *move])
         if self.markers:
             self._cursor.defer("DELETE FROM raftlog.markers WHERE gid = ANY(%s::text[])", [self.markers])
-        self._moves, self.markers = {}, []
+        self._moves = {}
+        self.markers = []
 
     def _flush_table(self, table: PostgreSQLTable) -> None:
         if (steps := self._tables.pop(table, None)) is not None:

@@ -78,13 +78,16 @@ class Pipeline(psycopg.Cursor[Any]):
     @contextmanager
     def transaction(self) -> Iterator[None]:
         """Raises RetryBatch if a prediction was wrong. Call deallocate() after any exception."""
-        self.defers, self._deferred, self._size = True, ["BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"], 0
+        self.defers = True
+        self._deferred = ["BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"]
+        self._size = 0
         try:
             yield
             self._deferred.append("COMMIT")
             self._send()
         finally:
-            self.defers, self._deferred = False, []
+            self.defers = False
+            self._deferred = []
             if self.connection.pgconn.transaction_status in (TransactionStatus.INTRANS, TransactionStatus.INERROR):
                 with suppress(psycopg.OperationalError):  # the next statement reports a lost connection
                     self.execute("ROLLBACK")
@@ -129,7 +132,9 @@ class Pipeline(psycopg.Cursor[Any]):
         return super().execute(*arguments, **options)
 
     def _send(self) -> None:
-        message, self._deferred, self._size = ";".join(self._deferred), [], 0
+        message = ";".join(self._deferred)
+        self._deferred = []
+        self._size = 0
         encoding = self.connection.info.encoding
         result = self.connection.pgconn.exec_(message.encode(encoding))
         if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
@@ -147,7 +152,8 @@ class MetadataCursor:
 
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
-        self.fetchone, self.fetchall = pipeline.fetchone, pipeline.fetchall
+        self.fetchone = pipeline.fetchone
+        self.fetchall = pipeline.fetchall
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> None:
         if sql.startswith("SELECT"):

@@ -6,7 +6,7 @@ finds what the old one has left.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.raft.consensus.entries import KEY

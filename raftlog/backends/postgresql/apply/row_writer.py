@@ -30,7 +30,10 @@ class RowWriter:
     """Writes to one table. `may_differ` is for a schema entry, whose computed values are only adopted at its end."""
 
     def __init__(self, cursor: Pipeline, rows: TableRows, table: PostgreSQLTable, *, may_differ: bool) -> None:
-        self._cursor, self._rows, self._table, self._may_differ = cursor, rows, table, may_differ
+        self._cursor = cursor
+        self._rows = rows
+        self._table = table
+        self._may_differ = may_differ
         self._width = len(table.key)  # in a row of a step, the key is followed by the hash and the new values
 
     def write(self, step: Inserts | Updates | Deletes) -> None:
@@ -58,7 +61,8 @@ class RowWriter:
             self._cursor.defer(row_sql.insert_one(self._table), image)
 
     def _update(self, step: Updates) -> None:
-        columns, width = tuple(step.columns), self._width
+        columns = tuple(step.columns)
+        width = self._width
         if self._is_predicted(step):
             rows = [
                 [*row[width + 1 :], *row[:width], record(old)] for row, old in zip(step.rows, step.old, strict=True)

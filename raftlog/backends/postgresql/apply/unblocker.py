@@ -12,6 +12,7 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.backends.postgresql.sessions.pooling import direct_parameters, has_pooler
+from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -20,24 +21,7 @@ logger = logging.getLogger("raftlog.apply")
 CHECK_INTERVAL: Final = 0.1  # seconds
 BLOCKING_TIMEOUT: Final = 3.0  # seconds for which a transaction may block
 RECONNECT_AFTER: Final = 1.0  # seconds
-# A transaction that has only read, such as that of pg_dump, and that is not one of raftlog's, which may be waiting for
-# this very entry. Those read raftlog_appliedindex, and unlike pg_dump never raftlog_fragments.
-_IS_READER: Final = """
-SELECT a.backend_xid IS NULL AND bool_and(granted AND mode = 'AccessShareLock')
-    AND (bool_or(relname = 'raftlog_fragments') OR NOT bool_or(relname = 'raftlog_appliedindex')) AS is_reader
-FROM pg_locks l JOIN pg_class c ON c.oid = l.relation WHERE l.pid = a.pid"""
-# Such readers get as long as they would on a standby of PostgreSQL's own replication, where -1 means no limit.
-_UNBLOCK: Final = f"""
-SELECT a.pid, coalesce(a.application_name, ''), a.state,
-    CASE WHEN is_reader AND %(exempts_readers)s
-         THEN CASE WHEN delay >= 0 AND (%(waited)s::jsonb ->> a.pid::text)::float >= delay
-                   THEN pg_terminate_backend(a.pid) END
-         WHEN a.pid = ANY(%(overdue)s) THEN pg_terminate_backend(a.pid) END
-FROM pg_stat_activity a, LATERAL ({_IS_READER}) AS reader,
-    (SELECT setting::float / 1000 AS delay FROM pg_settings WHERE name = 'max_standby_streaming_delay') AS standby
-WHERE a.pid = ANY(pg_blocking_pids(%(pid)s))
-    -- This role may not see the type of another role's process.
-    AND coalesce(a.backend_type, 'client backend') = 'client backend'"""
+_SQL: Final = load_sql(__name__)
 
 
 def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
@@ -66,7 +50,8 @@ class Unblocker(threading.Thread):
         self._exempts_readers = exempts_readers
 
     def begun(self, timeout: float = BLOCKING_TIMEOUT) -> None:
-        self._open, self.timeout = object(), timeout
+        self._open = object()
+        self.timeout = timeout
 
     def ended(self) -> None:
         self._open = None
@@ -106,12 +91,13 @@ class Unblocker(threading.Thread):
         seen = self._open
         blocking_since: dict[int, float] = {}  # by pid
         while not self._stopping.wait(CHECK_INTERVAL):
-            now, blockers = clock.monotonic(), []
+            now = clock.monotonic()
+            blockers = []
             if seen is not None and seen is self._open:
                 waited = {pid: now - since for pid, since in blocking_since.items()}
                 overdue = [pid for pid, seconds in waited.items() if seconds >= self.timeout]
                 arguments = {"overdue": overdue, "waited": json.dumps(waited), "exempts_readers": self._exempts_readers}
-                blockers = connection.execute(_UNBLOCK, arguments | {"pid": self._pid}).fetchall()
+                blockers = connection.execute(_SQL["terminate_blockers"], arguments | {"pid": self._pid}).fetchall()
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
             seen = self._open
             for pid, name, state, was_signalled in blockers:

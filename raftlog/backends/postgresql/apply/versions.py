@@ -43,10 +43,12 @@ class Versions(versions.BaseVersions):
 
     def close(self, index: int) -> bytes:
         recent = self.open()
-        checkpoint, due = self._checkpoint, self._due.tables
+        checkpoint = self._checkpoint
+        due = self._due.tables
         encoded = super().close(index)
         if self._cursor.defers:  # the next transaction continues from here, unless this one fails
-            self._open, self._checkpoint = recent, checkpoint
+            self._open = recent
+            self._checkpoint = checkpoint
             if checkpoint is not None:
                 checkpoint.update(due)
         return encoded

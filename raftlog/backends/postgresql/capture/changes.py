@@ -60,7 +60,8 @@ class Capture:
         self._last_note = _NOTIFICATION  # the number of the newest note; it only grows
         # psycopg's handler calls the project's, which must not see the triggers' messages.
         pgconn = cursor.connection.pgconn
-        self._psycopg_handler, pgconn.notice_handler = pgconn.notice_handler, self._on_notice
+        self._psycopg_handler = pgconn.notice_handler
+        pgconn.notice_handler = self._on_notice
         self.clear()
 
     def clear(self) -> None:
@@ -86,7 +87,8 @@ class Capture:
 
     def _add(self, notice: PGresult) -> None:
         below, top, kind, number, path = _text(notice, DiagnosticField.MESSAGE_PRIMARY).split(" ", 4)
-        before, after = _text(notice, DiagnosticField.MESSAGE_DETAIL), _text(notice, DiagnosticField.MESSAGE_HINT)
+        before = _text(notice, DiagnosticField.MESSAGE_DETAIL)
+        after = _text(notice, DiagnosticField.MESSAGE_HINT)
         change = Change(top, kind, int(number), before, after, path)
         self.has_writes |= (change.kind, change.number) != ("S", _NOTIFICATION)
         self._stack.unwind(below)

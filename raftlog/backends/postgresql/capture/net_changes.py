@@ -96,8 +96,12 @@ class NetStepBuilder(StepBuilder):
 
     def _flush_table(self, number: int) -> None:
         """Deletes come first and inserts last, so that each unique value is free before it is taken."""
-        changes, table_schema, table = self._pending.pop(number), self._table_schemas[number], self.table(number)
-        deleted, updated, inserted = changes.deleted, [], []
+        changes = self._pending.pop(number)
+        table_schema = self._table_schemas[number]
+        table = self.table(number)
+        deleted = changes.deleted
+        updated = []
+        inserted = []
         for old, new in changes.written():
             if old is None:
                 inserted.append(list(new))

@@ -9,24 +9,8 @@ from __future__ import annotations
 from typing import Final
 
 from raftlog.backends.postgresql.primary.gate import OPTIONS
+from raftlog.sql.files import load_sql
 
-FUNCTIONS: Final = (
-    f"""CREATE OR REPLACE FUNCTION raftlog.position_of(id regclass, OUT last bigint, OUT is_called boolean) {OPTIONS}
-AS $$
-BEGIN
-    last := pg_sequence_last_value(id);
-    is_called := last IS NOT NULL;
-    IF NOT is_called THEN
-        EXECUTE format('SELECT last_value, is_called FROM %s', id) INTO last, is_called;
-    END IF;
-END $$""",
-    # Entries are not in the order in which their positions were read, so a sequence normally only moves forward.
-    f"""CREATE OR REPLACE FUNCTION raftlog.move_sequence(name text, last bigint, is_called boolean, may_go_back boolean)
-RETURNS void {OPTIONS} AS $$
-BEGIN
-    PERFORM setval(seqrelid, least(greatest($2, seqmin), seqmax), $3) FROM pg_sequence, raftlog.position_of(seqrelid) p
-    WHERE seqrelid = to_regclass(name) AND (may_go_back OR seqcycle
-        OR ($2 * sign(seqincrement::numeric), $3) > (p.last * sign(seqincrement::numeric), p.is_called));
-END $$""",
-)
+_SQL: Final = load_sql(__name__, options=OPTIONS)
+FUNCTIONS: Final = (_SQL["position_of"], _SQL["move_sequence"])
 MOVE: Final = "SELECT raftlog.move_sequence(%s, %s, %s, %s)"

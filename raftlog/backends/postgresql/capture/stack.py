@@ -63,7 +63,8 @@ class ChangeStack:
         """Raises OperationalError if the file cannot be written."""
         if self._newest_bytes > PAGE_BYTES:
             self._pages.append(msgspec.msgpack.encode(self._newest))
-            self._newest, self._newest_bytes = [], 0
+            self._newest = []
+            self._newest_bytes = 0
         self._newest.append(change)
         self._newest_bytes += _bytes_of(change)
         self._height += 1

@@ -1,4 +1,4 @@
-"""The server's side of change capture: the triggers of each replicated table (rule: capture).
+"""The server's side of change capture: the triggers of each replicated table, in triggers.sql (rule: capture).
 
 An AFTER trigger's function runs once its statement has ended, when other triggers may already have changed the row
 again. Its WHEN clause runs as the row is written. The capture therefore happens in that clause, which is always false.
@@ -23,6 +23,7 @@ from typing import Final
 
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
 from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED
+from raftlog.sql.files import load_sql
 
 # SQLSTATEs of the triggers' messages and errors.
 CAPTURED: Final = "RL000"
@@ -35,125 +36,21 @@ _CANONICAL_TEXT: Final = " ".join(
     f"SET {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
 )
 
-# Reports one change, and returns false. The kinds are I, U and D for a row, T for a truncated table, and S for a note,
-# whose number takes the place of the table. `path` is the search path under which a row was written.
-# The message is in UTF-8, because the session's own encoding may lack some of the row's characters.
-_ADD: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.add(kind text, relation oid, before text, after text, path text DEFAULT '')
-RETURNS boolean LANGUAGE plpgsql SET client_encoding = 'UTF8' AS $$
-DECLARE
-    top text := coalesce(current_setting('raftlog.capture', true), '');
-    change text := concat_ws(' ', kind, relation, path);
-    new_top text;
-BEGIN
-    IF top = '' THEN
-        RAISE EXCEPTION USING ERRCODE = '{NOT_CAPTURING}', MESSAGE = format(
-            'table %s is replicated by raftlog: write to it through Django, with the raftlog backend, and not after '
-            'a RESET ALL in stored code', relation::regclass);
-    END IF;
-    IF top = 'off' THEN
-        RETURN false;
-    END IF;
-    new_top := concat_ws(':', split_part(top, ':', 1)::bigint + 1,
-                         hashtextextended(concat(top, change, before, after), 0));
-    RAISE INFO USING ERRCODE = '{CAPTURED}', MESSAGE = concat_ws(' ', top, new_top, change),
-        DETAIL = coalesce(before, ''), HINT = coalesce(after, '');
-    RETURN set_config('raftlog.capture', new_top, true) IS NULL;
-END $$"""
+_SQL: Final = load_sql(
+    __name__,
+    not_capturing=NOT_CAPTURING,
+    captured=CAPTURED,
+    canonical_text=_CANONICAL_TEXT,
+    many_rows=MANY_ROWS,
+    is_replicated=IS_REPLICATED,
+)
 
-# The WHEN clause. It stops a statement that exceeds `raftlog.rows_left`, so that it can be replicated as SQL.
-_CAPTURE_ROW: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.capture_row(
-    kind text, relation oid, before anyelement, after anyelement, path name[]
-) RETURNS boolean LANGUAGE plpgsql {_CANONICAL_TEXT} SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    rows_left text := current_setting('raftlog.rows_left', true);
-BEGIN
-    IF rows_left = '0' THEN
-        RAISE EXCEPTION USING ERRCODE = '{MANY_ROWS}', MESSAGE = 'raftlog restarts this statement, which is large';
-    ELSIF rows_left <> '' THEN
-        rows_left := set_config('raftlog.rows_left', (rows_left::int - 1)::text, true);
-    END IF;
-    RETURN raftlog.add(kind, relation, CASE WHEN kind <> 'I' THEN before::text END,
-                       CASE WHEN kind <> 'D' THEN after::text END, path::text);
-END $$"""
 
-# A trigger must have a function, although this one is never called.
-_NO_OP: Final = """
-CREATE OR REPLACE FUNCTION raftlog.no_op() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'"""
-
-# It keeps the caller's search_path, because planning its query reads the functions in the table's indexes.
-_CAPTURE_TRUNCATE: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.capture_truncate() RETURNS trigger LANGUAGE plpgsql {_CANONICAL_TEXT} AS $$
-DECLARE
-    image text;
-BEGIN
-    IF 'off' IN (current_setting('raftlog.capture', true), current_setting('raftlog.rows_left', true)) THEN
-        RETURN NULL;
-    END IF;
-    PERFORM raftlog.add('T', TG_RELID, NULL, NULL);
-    FOR image IN EXECUTE format('SELECT raftlog.row_text(t.*) FROM ONLY %s AS t', TG_RELID::regclass) LOOP
-        PERFORM raftlog.add('D', TG_RELID, image, NULL);
-    END LOOP;
-    RETURN NULL;
-END $$"""
-
-# The text of a value such as a regclass depends on the search_path, and apply runs under that of the origin.
-_ROW_TEXT: Final = """
-CREATE OR REPLACE FUNCTION raftlog.row_text(value anyelement) RETURNS text LANGUAGE plpgsql STABLE
-SET search_path = pg_catalog, pg_temp AS 'BEGIN RETURN value::text; END'"""
-
-# Called after each schema statement, which may have created a table, or disabled or dropped raftlog's triggers.
-# A project's own triggers and rules must fire only where a transaction runs. So ENABLE ALWAYS becomes ENABLE, and
-# ENABLE REPLICA becomes DISABLE.
-_INSTALL: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.install() RETURNS void LANGUAGE plpgsql
-SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-DECLARE
-    row_trigger CONSTANT text := $trigger$
-        CREATE OR REPLACE TRIGGER %I AFTER %s ON %s FOR EACH ROW
-        WHEN (CASE WHEN 'off' IN (current_setting('raftlog.capture', true), current_setting('raftlog.rows_left', true))
-              THEN false ELSE raftlog.capture_row(%s, current_schemas(false)) END)
-        EXECUTE FUNCTION raftlog.no_op()$trigger$;
-    truncate_trigger CONSTANT text :=
-        'CREATE OR REPLACE TRIGGER %I BEFORE TRUNCATE ON %s EXECUTE FUNCTION raftlog.capture_truncate()';
-    own_functions CONSTANT oid[] := ARRAY['raftlog.no_op'::regproc, 'raftlog.capture_truncate'::regproc];
-    found_one record;
-BEGIN
-    FOR found_one IN  -- a renamed trigger would capture each row a second time
-        SELECT tgrelid::regclass AS relation, tgname AS name FROM pg_trigger
-        WHERE tgfoid = ANY (own_functions) AND tgname !~ '^raftlog_(insert|update|delete|truncate)$'
-    LOOP
-        EXECUTE format('DROP TRIGGER %I ON %s', found_one.name, found_one.relation);
-    END LOOP;
-
-    FOR found_one IN
-        SELECT c.oid::regclass AS relation, needed.*
-        FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, (VALUES
-            ('raftlog_insert', 'INSERT', '''I'', NEW.tableoid, NEW, NEW'),
-            ('raftlog_update', 'UPDATE', '''U'', NEW.tableoid, OLD, NEW'),
-            ('raftlog_delete', 'DELETE', '''D'', OLD.tableoid, OLD, OLD'),
-            ('raftlog_truncate', 'TRUNCATE', '')) AS needed (name, event, arguments)
-        WHERE {IS_REPLICATED} AND NOT EXISTS (
-            SELECT FROM pg_trigger t
-            WHERE t.tgrelid = c.oid AND t.tgname = needed.name AND t.tgenabled = 'A' AND t.tgfoid = ANY (own_functions))
-    LOOP
-        IF found_one.event = 'TRUNCATE' THEN
-            EXECUTE format(truncate_trigger, found_one.name, found_one.relation);
-        ELSE
-            EXECUTE format(row_trigger, found_one.name, found_one.event, found_one.relation, found_one.arguments);
-        END IF;
-        EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER %I', found_one.relation, found_one.name);
-    END LOOP;
-
-    FOR found_one IN
-        SELECT tgrelid::regclass AS relation, tgname AS name, tgenabled AS fires, 'TRIGGER' AS kind FROM pg_trigger
-        WHERE tgenabled IN ('A', 'R') AND NOT tgisinternal AND tgfoid <> ALL (own_functions)
-        UNION ALL SELECT ev_class::regclass, rulename, ev_enabled, 'RULE' FROM pg_rewrite WHERE ev_enabled IN ('A', 'R')
-    LOOP
-        EXECUTE format('ALTER TABLE %s %s %s %I', found_one.relation,
-                       CASE found_one.fires WHEN 'A' THEN 'ENABLE' ELSE 'DISABLE' END, found_one.kind, found_one.name);
-    END LOOP;
-END $$"""
-
-FUNCTIONS: Final = (_ADD, _CAPTURE_ROW, _NO_OP, _CAPTURE_TRUNCATE, _ROW_TEXT, _INSTALL)
+FUNCTIONS: Final = (
+    _SQL["add"],
+    _SQL["capture_row"],
+    _SQL["no_op"],
+    _SQL["capture_truncate"],
+    _SQL["row_text"],
+    _SQL["install"],
+)

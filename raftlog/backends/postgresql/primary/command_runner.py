@@ -14,17 +14,16 @@ from django.db import Error as DatabaseError
 from django.db import connections, transaction
 from psycopg.errors import SerializationFailure
 
-from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.apply.applying import applying
 from raftlog.apply.batch import Entry, after_commit
 from raftlog.apply.connection import INCOMPLETE_CHANGES, refuse_close_in_commands
 from raftlog.apply.failures import Blame, blame, encode_failure, lacks_schema
 from raftlog.apply.metadata.sessions import Result
-from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import CommandResult
 from raftlog.backends.postgresql.apply import queued_commands
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
+from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.client.retry import retry
 from raftlog.client.server_log import ServerLog
 from raftlog.commands import runner
@@ -53,7 +52,9 @@ class CommandRunner(Component):
 
     def __init__(self, settings: Settings, service: RaftServer, keeper: PrimaryKeeper) -> None:
         super().__init__(settings.node_id, service.died)
-        self._alias, self._service, self._keeper = settings.database, service, keeper
+        self._alias = settings.database
+        self._service = service
+        self._keeper = keeper
         self._log = ServerLog(service, settings.proposal_timeout)
         self.add_thread("commands", self._main)
 

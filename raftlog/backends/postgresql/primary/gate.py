@@ -27,6 +27,7 @@ from psycopg.sql import quote
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.primary.prepared import finish_prepared
+from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -43,162 +44,42 @@ _READER_INTERVAL: Final = 0.1
 _NEVER_VISIBLE: Final = 2**62  # an xid that no snapshot shows
 LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advisory locks
 _UNPREPARED_LOCK: Final = LOCK_CLASS << 32
+# For each of raftlog's functions that runs with the node's privileges.
 # The project's role may lack privileges, and its settings must not affect raftlog's own statements.
 OPTIONS: Final = (
     "LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET lock_timeout = 0 SET jit = off "
     "SET client_min_messages = error"
 )
 
-_OPEN_EPOCH: Final = "coalesce(pg_sequence_last_value('raftlog.open_epoch'), 0)"
-# The call is avoided if possible, because a function with settings of its own is slow.
-_IS_UNPREPARED_LOST: Final = (
-    "(coalesce(pg_sequence_last_value('raftlog.unprepared'), 0) <> 0 AND raftlog.is_unprepared_lost())"
-)
-# To finish a prepared transaction, the node must be able to act as the role that has logged in.
-_CAN_PREPARE: Final = (
-    "(current_setting('max_prepared_transactions') <> '0' AND pg_has_role(current_user, session_user, 'USAGE'))"
-)
-_OBJECTS: Final = (
-    "CREATE TABLE IF NOT EXISTS raftlog.markers (gid text PRIMARY KEY)",
-    # Sequences serve as variables that ignore snapshots and rollbacks. They hold the xid of the last unprepared
-    # transaction, the hash of the one that may commit now, and the xid of the last change to the schema.
-    "CREATE SEQUENCE IF NOT EXISTS raftlog.unprepared MINVALUE 0",
-    f"CREATE SEQUENCE IF NOT EXISTS raftlog.released MINVALUE {-(2**63)}",
-    "CREATE SEQUENCE IF NOT EXISTS raftlog.schema_xid",
-    "CREATE SEQUENCE IF NOT EXISTS raftlog.open_epoch MINVALUE 0",  # 0 once the node has begun to close the gate
-    # A test database has the epoch 0, and no gate.
-    f"""CREATE OR REPLACE FUNCTION raftlog.require_open(epoch bigint) RETURNS void {OPTIONS} AS $$
-BEGIN
-    IF epoch <> 0 AND (epoch <> {_OPEN_EPOCH} OR to_regclass('raftlog.gate_' || epoch) IS NULL) THEN
-        RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = format('it is not the primary of epoch %s', epoch);
-    END IF;
-END $$""",
-    # Names the schema that the caller's snapshot shows. NULL: a newer one has been committed, or is about to be.
-    f"""CREATE OR REPLACE FUNCTION raftlog.schema_version() RETURNS bigint STABLE {OPTIONS} AS $$
-DECLARE
-    changed_by bigint := pg_sequence_last_value('raftlog.schema_xid');
-BEGIN
-    RETURN CASE WHEN pg_visible_in_snapshot(changed_by::text::xid8, pg_current_snapshot()) THEN changed_by END;
-END $$""",
-    f"""CREATE OR REPLACE FUNCTION raftlog.is_unprepared_lost() RETURNS boolean {OPTIONS} AS $$
-DECLARE
-    last bigint := coalesce(pg_sequence_last_value('raftlog.unprepared'), 0);
-BEGIN
-    IF last = 0 THEN
-        RETURN false;
-    END IF;
-    BEGIN
-        RETURN pg_xact_status(last::text::xid8) IS NOT DISTINCT FROM 'aborted';
-    EXCEPTION WHEN invalid_parameter_value THEN  -- a crash has lost the xid
-        RETURN true;
-    END;
-END $$""",
-    # Whether the session has written to one of the project's tables, or may change its schema. Truncating a table
-    # resets its counts, and the role that has logged in can always return from SET SESSION AUTHORIZATION.
-    f"""CREATE OR REPLACE FUNCTION raftlog.is_writer() RETURNS boolean {OPTIONS} AS $$
-DECLARE
-    roles oid[] := ARRAY(SELECT r.oid FROM pg_roles r, pg_stat_get_activity(pg_backend_pid()) AS login
-                         WHERE pg_has_role(login.usesysid, r.oid, 'MEMBER'));
-BEGIN
-    RETURN EXISTS (
-        SELECT FROM pg_class c
-        WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence = 'p' AND relnamespace <> 'raftlog'::regnamespace
-            AND (pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
-                    + pg_stat_get_xact_tuples_deleted(c.oid) > 0
-                OR EXISTS (SELECT FROM unnest(roles) AS role WHERE has_table_privilege(role, c.oid, 'TRUNCATE')))
-    ) OR EXISTS (
-        SELECT FROM pg_namespace n, unnest(roles) AS role
-        WHERE nspname !~ '^pg_' AND (has_schema_privilege(role, n.oid, 'CREATE')
-                                     OR has_database_privilege(role, current_database(), 'CREATE')));
-END $$""",
-    # A marker without an entry would hold up snapshots and backups, so a role that can only read gets none.
-    f"""CREATE OR REPLACE FUNCTION raftlog.mark(gid text, is_prepared boolean) RETURNS void {OPTIONS} AS $$
-BEGIN
-    IF session_user <> current_user AND NOT raftlog.is_writer() THEN
-        RAISE insufficient_privilege USING MESSAGE = format(
-            'permission denied to commit changes as role %s, which has written no rows and may not change the '
-            'schema. Use a role that may', session_user);
-    END IF;
-    IF NOT is_prepared THEN
-        PERFORM pg_advisory_xact_lock({_UNPREPARED_LOCK});
-    END IF;
-    IF {_OPEN_EPOCH} = 0 THEN
-        RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'this server is no longer the primary';
-    END IF;
-    IF {_IS_UNPREPARED_LOST} THEN
-        RAISE EXCEPTION USING ERRCODE = '{BEHIND}', MESSAGE = 'another session was lost during its commit';
-    END IF;
-    PERFORM pg_advisory_xact_lock({LOCK_CLASS}, hashtext(gid));
-    INSERT INTO raftlog.markers VALUES (gid);
-    IF NOT is_prepared THEN
-        PERFORM setval('raftlog.unprepared', pg_current_xact_id()::text::bigint);
-    END IF;
-END $$""",
-    # Locks the gate for a single write, and checks what its message assumes (execution/single_write.py).
-    f"""CREATE OR REPLACE FUNCTION raftlog.admit(epoch bigint, schema_version bigint) RETURNS void {OPTIONS} AS $$
-BEGIN
-    EXECUTE 'LOCK raftlog.gate_' || epoch || ' IN ACCESS SHARE MODE';
-    IF epoch <> {_OPEN_EPOCH} OR schema_version IS DISTINCT FROM pg_sequence_last_value('raftlog.schema_xid')
-        OR {_IS_UNPREPARED_LOST} OR NOT {_CAN_PREPARE}
-    THEN
-        RAISE EXCEPTION USING ERRCODE = '{BEHIND}',
-            MESSAGE = 'raftlog restarts this statement, because the schema or the primary has changed';
-    END IF;
-END $$""",
-    f"""CREATE OR REPLACE FUNCTION raftlog.await_release(gid text, seconds float) RETURNS void {OPTIONS} AS $$
-DECLARE
-    deadline timestamptz := clock_timestamp() + seconds * interval '1 s';
-BEGIN
-    WHILE pg_sequence_last_value('raftlog.released') IS DISTINCT FROM hashtextextended(gid, 0) LOOP
-        IF clock_timestamp() > deadline THEN
-            RAISE query_canceled USING MESSAGE = 'the entry of this transaction was not applied in time';
-        END IF;
-        PERFORM pg_sleep(0.001);
-    END LOOP;
-END $$""",
+_SQL: Final = load_sql(
+    __name__,
+    options=OPTIONS,
+    behind=BEHIND,
+    unprepared_lock=_UNPREPARED_LOCK,
+    lock_class=LOCK_CLASS,
+    current_row=CURRENT_ROW,
 )
 SCHEMA_CHANGES: Final = "SELECT setval('raftlog.schema_xid', pg_current_xact_id()::text::bigint)"
-
-_HERE: Final = "database = (SELECT oid FROM pg_database WHERE datname = current_database())"
-_GATES: Final = "FROM pg_class WHERE relnamespace = to_regnamespace('raftlog') AND relname ~ '^gate_[0-9]+$'"
-_HOLDERS: Final = f"SELECT DISTINCT pid FROM pg_locks WHERE {_HERE} AND granted AND pid IS NOT NULL AND "
-# raftlog prepares no transaction that the node could not finish, but any role may choose such a name.
-_PREPARED: Final = """
-FROM pg_prepared_xacts WHERE database = current_database() AND gid ~ '^raftlog-' AND pg_has_role(owner, 'MEMBER')"""
-# A gid has the pid of its session, or 0 behind a pooler.
-_ABANDONED: Final = f"""
-SELECT gid {_PREPARED} AND (prepared < now() - %s * interval '1 s'
-    OR split_part(gid, '-', 2) NOT IN (SELECT pid::text FROM pg_stat_activity UNION SELECT '0'))"""
-_OWN_TABLES: Final = """
-SELECT to_regclass('raftlog.markers') IS NOT NULL, (
-    SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class
-    WHERE relname = 'raftlog_appliedindex' AND relkind = 'r' ORDER BY oid LIMIT 1)"""
-# The commits that keep readers out: those with a visible marker, and prepared changes to the schema.
-_UNFINISHED: Final = f"""
-SELECT gid FROM raftlog.markers
-UNION SELECT virtualtransaction FROM pg_locks WHERE {_HERE} AND pid IS NULL AND mode = 'AccessExclusiveLock'"""
 
 
 def objects(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's tables and functions. `project_schema` has the apply metadata."""
-    # A session keeps the function's plans, which must still suit the metadata table after that has grown.
-    enter = f"""CREATE OR REPLACE FUNCTION raftlog.enter(
-    read_index bigint, OUT applied bigint, OUT schema_version bigint, OUT can_prepare boolean
-) {OPTIONS} SET enable_seqscan = off AS $$
-BEGIN
-    FOR attempt IN 1..200 LOOP
-        SELECT applied_index INTO applied FROM {quoted(project_schema)}.raftlog_appliedindex {CURRENT_ROW};
-        IF applied >= read_index AND NOT {_IS_UNPREPARED_LOST} THEN
-            schema_version := raftlog.schema_version();
-            can_prepare := {_CAN_PREPARE};
-            RETURN;
-        END IF;
-        PERFORM pg_sleep(0.001);
-    END LOOP;
-    RAISE EXCEPTION USING ERRCODE = '{BEHIND}',
-        MESSAGE = format('it is behind entry %s, or needs a new epoch', read_index);
-END $$"""
-    return (*_OBJECTS, enter)
+    names = (
+        "markers_table",
+        "unprepared_sequence",
+        "released_sequence",
+        "schema_xid_sequence",
+        "open_epoch_sequence",
+        "require_open_function",
+        "schema_version_function",
+        "is_unprepared_lost_function",
+        "is_writer_function",
+        "mark_function",
+        "admit_function",
+        "await_release_function",
+    )
+    await_applied = _SQL["await_applied_function"].format(project_schema=quoted(project_schema))
+    return (*(_SQL[name] for name in names), await_applied)
 
 
 def is_prepared(gid: str) -> bool:
@@ -219,7 +100,7 @@ def awaiting_end(gid: str, seconds: float = 0.0) -> str:
 def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
     """Begin a read-only transaction whose rows are exactly those of its applied index. Raises psycopg.Error."""
     deadline = clock.monotonic() + CONSISTENT_TIMEOUT
-    ((has_markers, metadata),) = execute(_OWN_TABLES).fetchall()
+    ((has_markers, metadata),) = execute(_SQL["own_tables"]).fetchall()
     # Installing a snapshot replaces all tables, and the new ones look empty to an older MVCC snapshot. This lock is
     # taken before the MVCC snapshot, and keeps an installation from committing after it.
     lock = f"LOCK {metadata} IN ACCESS SHARE MODE" if metadata else ""
@@ -238,13 +119,13 @@ def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
 
 def has_interrupted_commit(connection: psycopg.Connection[Any]) -> bool:
     """Return whether a commit keeps readers out and is not finished, as after a crash of the primary's node."""
-    if not connection.execute(_OWN_TABLES).fetchall()[0][0]:
+    if not connection.execute(_SQL["own_tables"]).fetchall()[0][0]:
         return False
     deadline = clock.monotonic() + FINISH_TIMEOUT
-    unfinished = set(connection.execute(_UNFINISHED.encode()))
+    unfinished = set(connection.execute(_SQL["unfinished_commits"].encode()))
     while unfinished and clock.monotonic() < deadline:
         clock.sleep(0.01)
-        unfinished &= set(connection.execute(_UNFINISHED.encode()))
+        unfinished &= set(connection.execute(_SQL["unfinished_commits"].encode()))
     return bool(unfinished)
 
 
@@ -289,13 +170,12 @@ class Gate:
 
     def is_open(self, epoch: int) -> bool:
         """Return whether transactions of this epoch can begin and commit."""
-        sql = f"SELECT to_regclass(%s) IS NOT NULL AND {_OPEN_EPOCH} = %s AND NOT raftlog.is_unprepared_lost()"
-        return bool(self._run(sql, table_of(epoch), epoch).fetchall()[0][0])
+        return bool(self._run(_SQL["is_open"], table_of(epoch), epoch).fetchall()[0][0])
 
     def drain(self, seconds: float) -> bool:
         """Close the gate if all transactions end within this time. New ones wait. Returns whether it is closed."""
         try:
-            for (table,) in self._run(f"SELECT oid::regclass::text {_GATES}").fetchall():
+            for (table,) in self._run(_SQL["gates"]).fetchall():
                 self._run(f"SET LOCAL lock_timeout = {round(seconds * 1000)}; DROP TABLE IF EXISTS {table}")
         except (errors.LockNotAvailable, errors.DeadlockDetected):
             return False
@@ -309,8 +189,8 @@ class Gate:
         self._run("SELECT setval(oid, 0) FROM pg_class WHERE oid = to_regclass('raftlog.open_epoch')")
         exempt: set[int] = set()
         while not self.drain(0.02):
-            has_terminated = self._terminate(f"relation IN (SELECT oid {_GATES})", exempt)
-            prepared = self._run(f"SELECT gid {_PREPARED}").fetchall()
+            has_terminated = self._terminate(_SQL["gate_holders"], exempt)
+            prepared = self._run(_SQL["prepared_transactions"]).fetchall()
             for (gid,) in prepared:
                 self.roll_back(gid)
             if not (has_terminated or prepared):
@@ -319,14 +199,14 @@ class Gate:
 
     def end_advisory_locks(self) -> None:
         """End the sessions that hold one, because the next primary will grant it to others."""
-        self._terminate(f"locktype = 'advisory' AND classid <> {LOCK_CLASS}", set())
+        self._terminate(_SQL["advisory_lock_holders"], set())
 
-    def _terminate(self, lock: str, exempt: set[int]) -> bool:
-        """End the holders of the locks that match a condition, and return whether there were any.
+    def _terminate(self, holders_sql: str, exempt: set[int]) -> bool:
+        """End the sessions that a query returns, and return whether there were any.
 
         Those that this role may not terminate are added to `exempt`, and do not count.
         """
-        holders = {pid for (pid,) in self._run(_HOLDERS + lock).fetchall()}
+        holders = {pid for (pid,) in self._run(holders_sql).fetchall()}
         for pid in holders - exempt:
             try:
                 self._run("SELECT pg_terminate_backend(%s)", pid)
@@ -344,7 +224,7 @@ class Gate:
 
     def abandoned(self, seconds: float) -> list[str]:
         """Return the prepared transactions whose session has ended, or that are older than this."""
-        return [gid for (gid,) in self._run(_ABANDONED, seconds).fetchall()]
+        return [gid for (gid,) in self._run(_SQL["abandoned_transactions"], seconds).fetchall()]
 
     def roll_back(self, gid: str) -> None:
         # Its application may be rolling it back too, and a restored copy of the database never had it.

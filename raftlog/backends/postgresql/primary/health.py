@@ -10,9 +10,9 @@ from typing import Any, Final
 from django.db import connections
 
 from raftlog.apply.transactions.write_set import Primary
-from raftlog.backends.postgresql.sessions import pooling
 from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
 from raftlog.backends.postgresql.primary.probe import TIMEOUT, Failure, try_commit
+from raftlog.backends.postgresql.sessions import pooling
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
@@ -39,7 +39,10 @@ class PrimaryProbe(Component):
 
     def __init__(self, settings: Settings, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
-        self._alias, self._state, self._keeper, self._ask = settings.database, service.state, keeper, ask
+        self._alias = settings.database
+        self._state = service.state
+        self._keeper = keeper
+        self._ask = ask
         # What this host had applied when a probe last succeeded. A server that keeps up has long had that too.
         self._min_index = 0
         self._failing_since: float | None = None
@@ -47,7 +50,8 @@ class PrimaryProbe(Component):
         self.add_thread("primary-probe", self._main)
 
     def status(self) -> dict[str, Any]:
-        failure, primary = self._failure, self._keeper.primary
+        failure = self._failure
+        primary = self._keeper.primary
         is_current = failure is not None and primary is not None and failure.server == primary.node_id
         return {"commit_failure": failure if is_current else None}
 
@@ -72,22 +76,28 @@ class PrimaryProbe(Component):
         while self.wait_for_work(INTERVAL if self._failing_since is None else FAILING_INTERVAL):
             primary = self._keeper.primary
             if primary is None or len(self._state.raft.configuration.servers) < 2:
-                self._failing_since = self._failure = None
+                self._failing_since = None
+                self._failure = None
                 continue
             if primary.node_id != probed:
-                probed, self._failing_since, self._failure = primary.node_id, None, None
+                probed = primary.node_id
+                self._failing_since = None
+                self._failure = None
             set_status("probing the primary")
             self._check(primary)
             set_status("waiting to probe the primary")
 
     def _check(self, primary: Primary) -> None:
-        began_at, applied = clock.monotonic(), self._state.raft.last_applied
+        began_at = clock.monotonic()
+        applied = self._state.raft.last_applied
         failure = self._probe(primary.node_id, primary.address)
         if failure is None:
             if self._failure is not None:
                 fields = log_fields("commits_resumed", peer=primary.node_id)
                 logger.info("this host can commit on the primary, %s, again", primary.node_id, extra=fields)
-            self._min_index, self._failing_since, self._failure = applied, None, None
+            self._min_index = applied
+            self._failing_since = None
+            self._failure = None
             return
         if self._failing_since is None:
             self._failing_since = began_at

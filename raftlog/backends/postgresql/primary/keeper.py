@@ -19,9 +19,9 @@ from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import decode_recent
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Abort, Primary, WriteSet, encode_write_set
-from raftlog.backends.postgresql.sessions.pooling import node_parameters, published_address
 from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.schema.setup import own_schema
+from raftlog.backends.postgresql.sessions.pooling import node_parameters, published_address
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
@@ -54,7 +54,10 @@ class PrimaryKeeper(Component):
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check
         self.on_change: Callable[[], None] = lambda: None
-        self._settings, self._service, self._state, self._ask = settings, service, service.state, ask
+        self._settings = settings
+        self._service = service
+        self._state = service.state
+        self._ask = ask
         self._parameters = connections[settings.database].get_connection_params() | node_parameters()
         self._parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
         self._address = published_address(settings.database)
@@ -117,7 +120,8 @@ class PrimaryKeeper(Component):
         try:
             while not self.stopping.is_set():
                 set_status("checking this host's server")
-                problem, is_urgent = "", False
+                problem = ""
+                is_urgent = False
                 try:
                     is_urgent = self._check()
                 except psycopg.Error as error:
@@ -169,7 +173,8 @@ class PrimaryKeeper(Component):
                 self._propose(Abort(gid))
         with self._state.monitor:
             raft = self._state.raft
-            is_ready, term = _is_ready(raft), raft.current_term
+            is_ready = _is_ready(raft)
+            term = raft.current_term
             is_changing = bool(raft.leader_id) and (primary is None or raft.leader_id != primary.node_id)
         if not is_ready or (is_open and len(recent.aborted) <= MAX_ABORTED):
             return is_changing and self._state.raft.leadership is not None

@@ -23,7 +23,9 @@ class NodeWatch:
     """Watches over one transaction in `session`. `parameters` are those of the connection to this host's server."""
 
     def __init__(self, log: TransactionLog, session: Session, parameters: dict[str, Any]) -> None:
-        self._log, self._session, self._parameters = log, session, parameters
+        self._log = log
+        self._session = session
+        self._parameters = parameters
         self.has_terminated = False  # set before the session ends, so that its own thread knows the reason
 
     def check(self) -> None:

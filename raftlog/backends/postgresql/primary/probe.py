@@ -18,6 +18,7 @@ from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
+from raftlog.sql.files import load_sql
 
 TIMEOUT: Final = 2  # seconds to connect, and again to commit
 APPLICATION_NAME: Final = "raftlog probe"
@@ -26,6 +27,9 @@ _LOCK_KEY: Final = secrets.randbits(31)  # random, so that no other role can kee
 _PROBE: Final = """
 BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL statement_timeout = 0;
 SELECT raftlog.probe({}, {}); COMMIT"""
+_SQL: Final = load_sql(
+    __name__, options=gate.OPTIONS, lock_class=gate.LOCK_CLASS, current_row=CURRENT_ROW, behind=gate.BEHIND
+)
 _CAUSES: Final = {"53100": "disk_full", "53200": "no_prepared_transactions", gate.BEHIND: "behind", "55P03": "timeout"}
 # libpq gives no SQLSTATE for a connection that failed. In other languages, only the text names this cause.
 _NO_CONNECTIONS: Final = re.compile("too many (clients|connections)|remaining connection slots")
@@ -40,48 +44,7 @@ class Failure(NamedTuple):
 
 def objects(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's objects. `project_schema` has the apply metadata."""
-    function = f"""CREATE OR REPLACE FUNCTION raftlog.probe(lock_key int, min_index bigint) RETURNS void
-{gate.OPTIONS} SET work_mem = '64kB' SET temp_tablespaces = '' AS $$
-DECLARE
-    max_prepared int := current_setting('max_prepared_transactions');
-    tablespace name;
-BEGIN
-    -- A session whose commit hangs outlives its client. This keeps a node's probes from using up the connections.
-    SET LOCAL lock_timeout = '1s';
-    PERFORM pg_advisory_xact_lock({gate.LOCK_CLASS}, lock_key);
-
-    IF (SELECT applied_index FROM {quoted(project_schema)}.raftlog_appliedindex {CURRENT_ROW}) < min_index THEN
-        RAISE EXCEPTION USING ERRCODE = '{gate.BEHIND}', MESSAGE = format('it has not applied entry %s', min_index);
-    END IF;
-
-    -- They are counted, because a probe that prepared one could be interrupted before it has rolled that back.
-    IF max_prepared > 0 AND (SELECT count(*) FROM pg_prepared_xacts) >= max_prepared THEN
-        RAISE out_of_memory USING MESSAGE = format('all %s of max_prepared_transactions are in use', max_prepared);
-    END IF;
-
-    -- PostgreSQL does not report free space, but this series exceeds work_mem, and so needs a temporary file of 28 kB.
-    IF current_setting('log_temp_files') <> '-1' THEN
-        BEGIN
-            SET LOCAL log_temp_files = -1;
-        EXCEPTION WHEN insufficient_privilege THEN
-        END;
-    END IF;
-    FOR tablespace IN
-        SELECT '' UNION ALL SELECT quote_ident(spcname) FROM pg_tablespace t
-        WHERE spcname !~ '^pg_' AND has_tablespace_privilege(t.oid, 'CREATE')
-            AND EXISTS (SELECT FROM pg_class WHERE reltablespace = t.oid)
-    LOOP
-        PERFORM set_config('temp_tablespaces', tablespace, true);
-        BEGIN
-            PERFORM count(*) FROM generate_series(1, 2000);
-        EXCEPTION WHEN configuration_limit_exceeded THEN  -- temp_file_limit does not restrict tables
-        END;
-    END LOOP;
-
-    -- A commit waits for the disk and for synchronous standbys only if its transaction has written something.
-    PERFORM setval('raftlog.probed', 1);
-END $$"""
-    return "CREATE SEQUENCE IF NOT EXISTS raftlog.probed", function
+    return _SQL["probed_sequence"], _SQL["probe_function"].format(project_schema=quoted(project_schema))
 
 
 def try_commit(parameters: dict[str, Any], min_index: int) -> Failure | None:

@@ -78,7 +78,9 @@ class PrimaryReview(Component):
 
     def __init__(self, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
         super().__init__(service.state.raft.node_id, service.died)
-        self._state, self._keeper, self._ask = service.state, keeper, ask
+        self._state = service.state
+        self._keeper = keeper
+        self._ask = ask
         self._backoff = MoveBackoff()
         self._last_commit_seen_at = -inf  # when a survey last found a voter that can commit on this host's server
         self._ineligible_until = -inf

@@ -26,30 +26,12 @@ from raftlog.backends.postgresql.schema.table_schema import HAS_ROWS, PostgreSQL
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.replayable import computes
 from raftlog.exceptions.database import NotReplicable
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words, postgresql_tokens
 
-# The OID and the _TableState of each table and materialized view. It locks no table, so it does not wait for another migration.
-_STATES: Final = f"""
-SELECT c.oid::bigint, n.nspname, c.relname, c.relnatts, c.relfilenode, pg_stat_get_xact_tuples_inserted(c.oid)
-        + pg_stat_get_xact_tuples_updated(c.oid) + pg_stat_get_xact_tuples_deleted(c.oid),
-    columns.*, c.oid = ANY(ARRAY(SELECT relation FROM pg_lock_status() WHERE pid = pg_backend_pid()
-                                 AND mode NOT IN ('AccessShareLock', 'RowShareLock', 'RowExclusiveLock')))
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, LATERAL (
-    SELECT string_agg(concat_ws(' ', a.attnum, a.atttypid, a.attgenerated), ';' ORDER BY a.attnum),
-        coalesce(array_agg(e.oid || e.enumlabel) FILTER (WHERE e.oid IS NOT NULL), '{{}}'),
-        coalesce(bool_or(b.typtype = 'c' OR b.typname LIKE 'reg%'), false)
-    FROM pg_attribute a
-    CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) t  -- Without OFFSET 0, pg_type would be scanned for each table.
-    JOIN pg_type b ON b.oid = CASE WHEN t.typbasetype <> 0 THEN t.typbasetype WHEN t.typcategory = 'A' THEN t.typelem
-                                   ELSE t.oid END
-    LEFT JOIN pg_enum e ON e.enumtypid = b.oid
-    WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped) AS columns
-WHERE {HAS_ROWS}"""
+_SQL: Final = load_sql(__name__, has_rows=HAS_ROWS)
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 _ADDED: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
-_SEES_ALL_ROWS: Final = """
-SELECT FROM pg_class WHERE oid = %s AND has_table_privilege(oid, 'SELECT') AND NOT row_security_active(oid)
-    AND has_schema_privilege(relnamespace, 'USAGE')"""
 _BECOME_OWNER: Final = "SELECT set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = %s"
 _HIDDEN_ROWS_REFUSAL: Final = (
     "this transaction computes values in table {} while it changes the schema, and its role may not read all rows of "
@@ -80,7 +62,9 @@ class Altering:
     """The altered tables of one transaction, by their OIDs."""
 
     def __init__(self, session: Session) -> None:
-        self._session, self._cursor, self._schema = session, session.cursor, session.schema
+        self._session = session
+        self._cursor = session.cursor
+        self._schema = session.schema
         self._old_names: dict[int, str] = {}  # "" for a new table
         self._changed: set[int] = set()  # those whose row images a statement may have changed
         # Those of them with values that may differ between hosts, and how many leading columns have none.
@@ -93,7 +77,8 @@ class Altering:
     @contextmanager
     def statement(self, sql: str) -> Iterator[None]:
         """Wrap a schema statement."""
-        before, words = self._states(), Words(postgresql_tokens(sql))
+        before = self._states()
+        words = Words(postgresql_tokens(sql))
         yield
         after = self._states()
         filled: set[int] = set()
@@ -141,7 +126,8 @@ class Altering:
         """Return WriteSet.altered and Origin.views. Call this last, because it changes the transaction's settings."""
         self._session.run(SET_CANONICAL)
         self._schema.forget()
-        states, rows = self._states(), TableRows(self._cursor, self._schema)
+        states = self._states()
+        rows = TableRows(self._cursor, self._schema)
         existing = {self._name(state) for state in states.values()}
         altered = [Altered(name, EMPTY) for name in sorted({*self._old_names.values()} - existing - {""})]
         views = []
@@ -175,7 +161,7 @@ class Altering:
         return [table.positions[name] for name in added if name in table.positions]
 
     def _sees_all_rows(self, oid: int) -> bool:
-        return bool(query(self._cursor, _SEES_ALL_ROWS, oid))
+        return bool(query(self._cursor, _SQL["sees_all_rows"], oid))
 
     @contextmanager
     def _all_rows_visible(self, oid: int, name: str) -> Iterator[None]:
@@ -193,7 +179,7 @@ class Altering:
         self._session.run("ROLLBACK TO raftlog_rows; RELEASE raftlog_rows")
 
     def _states(self) -> dict[int, _TableState]:
-        return {oid: _TableState(*state) for oid, *state in query(self._cursor, _STATES)}
+        return {oid: _TableState(*state) for oid, *state in query(self._cursor, _SQL["table_states"])}
 
     def _name(self, state: _TableState) -> str:
         return self._schema.name(state.schema, state.table)

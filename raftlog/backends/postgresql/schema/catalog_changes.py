@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 
 from raftlog.backends.postgresql.capture.settings import query
+from raftlog.sql.files import load_sql
 
 # Catalogs of objects that have a schema, and so may be temporary, with the column that names it.
 _IN_SCHEMA: Final = {
@@ -71,78 +72,28 @@ def _union(select: str, catalogs: dict[str, str]) -> str:
     return "\n        UNION ALL ".join(select.format(catalog=name, column=column) for name, column in catalogs.items())
 
 
-def _rows_written(catalogs: Iterable[str]) -> str:
-    return f"""(
-        SELECT sum(pg_stat_get_xact_tuples_inserted(id) + pg_stat_get_xact_tuples_updated(id)
-                   + pg_stat_get_xact_tuples_deleted(id))
-        FROM unnest('{{{",".join(catalogs)}}}'::regclass[]) AS id)"""
+def _array(catalogs: Iterable[str]) -> str:
+    return "'{" + ",".join(catalogs) + "}'::regclass[]"
 
 
-# Returns Counts.
-_COUNTS: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.catalog_counts(OUT compared bigint, OUT unreadable bigint, OUT not_replicated bigint)
-LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET jit = off AS $$
-BEGIN
-    SELECT {_rows_written(_COMPARED)}, {_rows_written(_UNREADABLE)}, {_rows_written(_NOT_REPLICATED)}
-    INTO compared, unreadable, not_replicated;
-END $$"""
+_SQL: Final = load_sql(
+    __name__,
+    compared_catalogs=_array(_COMPARED),
+    unreadable_catalogs=_array(_UNREADABLE),
+    not_replicated_catalogs=_array(_NOT_REPLICATED),
+    objects_in_schemas=_union("SELECT oid, {column}, xmin FROM {catalog}", _IN_SCHEMA),
+    objects_of_tables=_union(
+        "SELECT o.oid, relnamespace, o.xmin FROM {catalog} o JOIN relation r ON r.oid = {column}", _OF_TABLE
+    ),
+    details=_union("SELECT {column}::oid, xmin FROM {catalog}", _DETAILS),
+)
+USES_TEMPORARY: Final = _SQL["uses_temporary"]
 
-# Returns a CatalogState. It is STABLE, so that it sees the snapshot of the query that calls it. A row's version is its
-# xmin, except in pg_class, whose rows also change when a relation only gets new contents.
-_STATE: Final = f"""
-CREATE OR REPLACE FUNCTION raftlog.catalog_state(
-    OUT temporary text, OUT permanent text, OUT temporary_names text[], OUT relations bigint[]
-) LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp SET jit = off SET enable_nestloop = off AS $$
-BEGIN
-    WITH relation AS (
-        SELECT oid, xmin, relname, relnamespace, hashtext(ROW(
-            relname, relnamespace, relkind, relowner, relacl, reloptions, relam, reltablespace, relpersistence,
-            relrowsecurity, relforcerowsecurity, relreplident, reloftype)::text) AS version
-        FROM pg_class WHERE oid >= 16384 OR age(xmin) <= 0
-    ), object (id, namespace, xmin) AS (
-        {_union("SELECT oid, {column}, xmin FROM {catalog}", _IN_SCHEMA)}
-        UNION ALL
-        {_union("SELECT o.oid, relnamespace, o.xmin FROM {catalog} o JOIN relation r ON r.oid = {column}", _OF_TABLE)}
-        UNION ALL SELECT oid, oid, xmin FROM pg_namespace WHERE nspname !~ '^pg_'
-    ), own_object AS (
-        SELECT * FROM object WHERE id >= 16384 OR age(xmin) <= 0
-    ), detail (id, xmin) AS (
-        {_union("SELECT {column}::oid, xmin FROM {catalog}", _DETAILS)}
-        UNION ALL SELECT objid, xmin FROM pg_depend WHERE deptype IN ('e', 'x')  -- on an extension
-    ), part (namespace, version) AS (
-        SELECT relnamespace, version FROM relation
-        UNION ALL SELECT namespace, xmin::text::bigint FROM own_object
-        UNION ALL SELECT coalesce(namespace, 0), detail.xmin::text::bigint FROM detail
-        LEFT JOIN (SELECT id, namespace FROM own_object UNION ALL SELECT oid, relnamespace FROM relation) o USING (id)
-        WHERE id >= 16384 OR age(detail.xmin) <= 0
-    ), ignored AS (
-        SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_toast' OR pg_is_other_temp_schema(oid)
-    ), visible AS (
-        SELECT namespace = pg_my_temp_schema() AND namespace <> 0 AS is_temporary, version FROM part
-        WHERE namespace NOT IN (TABLE ignored)
-    )
-    SELECT (SELECT ROW(count(*), sum(version))::text FROM visible WHERE is_temporary),
-        (SELECT ROW(count(*), sum(version))::text FROM visible WHERE NOT is_temporary),
-        ARRAY(SELECT relname::text FROM relation WHERE relnamespace = pg_my_temp_schema()),
-        ARRAY(SELECT ARRAY[oid::bigint, xmin::text::bigint] FROM relation
-              WHERE relnamespace <> pg_my_temp_schema() AND relnamespace NOT IN (TABLE ignored))
-    INTO temporary, permanent, temporary_names, relations;
-END $$"""
 
-FUNCTIONS: Final = (_COUNTS, _STATE)
+FUNCTIONS: Final = (_SQL["catalog_counts"], _SQL["catalog_state"])
 
 COUNT: Final = "SELECT *, pg_catalog.current_setting('transaction_read_only') = 'on' FROM raftlog.catalog_counts()"
 STATE: Final = "SELECT * FROM raftlog.catalog_state()"
-
-# Those of these relations that this transaction has emptied or refreshed. Another may have changed the others.
-_REFILLED: Final = """
-SELECT oid::bigint, format('%%s.%%I', relnamespace::regnamespace, relname), relkind = 'm', relispopulated FROM pg_class
-WHERE oid = ANY (%s::oid[]) AND relkind IN ('r', 'm') AND oid IN (
-    SELECT relation FROM pg_lock_status() WHERE pid = pg_backend_pid() AND mode ~ '^(Access)?ExclusiveLock')
-ORDER BY oid"""
-USES_TEMPORARY: Final = """
-SELECT EXISTS (SELECT FROM pg_lock_status() l JOIN pg_class c ON c.oid = l.relation
-               WHERE l.pid = pg_backend_pid() AND c.relnamespace = pg_my_temp_schema())"""
 
 
 class Counts(NamedTuple):
@@ -179,4 +130,4 @@ class Refilled(NamedTuple):
 def refilled(cursor: psycopg.Cursor[Any], before: CatalogState, after: CatalogState) -> list[Refilled]:
     """Return them in the order of their creation, in which a view follows those that it reads."""
     changed = after.changed_relations(before)
-    return [Refilled(*row) for row in query(cursor, _REFILLED, changed)] if changed else []
+    return [Refilled(*row) for row in query(cursor, _SQL["refilled_relations"], changed)] if changed else []

@@ -24,6 +24,7 @@ from raftlog.backends.postgresql.sql.statements import without_concurrently
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -36,33 +37,7 @@ ASK_TIMEOUT: Final = 30.0  # seconds for this host's node to ask all others
 FIRST_PAUSE: Final = 0.05  # seconds between requests, which grow to LAST_PAUSE
 LAST_PAUSE: Final = 1.0
 _NOT_PLAIN_DROP: Final = "it is not a plain DROP of an index that enforces nothing"
-_UNFINISHED: Final = f"""
-SELECT oid::regclass::text FROM pg_class WHERE relkind = 'i' AND starts_with(relname, '{UNFINISHED_INDEX}')"""
-# Whether a name is taken in the schema of a table. Parameters: the name and the table.
-_EXISTS: Final = """
-SELECT FROM pg_class WHERE relname = %s
-    AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = %s::regclass)"""
-# The schema of an index, and whether it enforces something or is partitioned, so that dropping it needs a lock.
-_TO_DROP: Final = """
-SELECT relnamespace::regnamespace::text, indisunique OR indisexclusion OR relkind <> 'i'
-FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE c.oid = to_regclass(%s)"""
-# The body of a DO that renames the index that a node has built, or else builds it. A template for psycopg.sql.SQL.
-# The node may drop the index at any time, but not once it has been renamed.
-_ADOPT: Final = """DECLARE
-    built oid;
-    old text;
-BEGIN
-    SELECT c.oid, c.oid::regclass::text INTO built, old
-    FROM pg_class c
-    JOIN pg_index i ON i.indexrelid = c.oid
-    WHERE c.relname = {temporary} AND i.indisvalid;
-    IF FOUND THEN
-        EXECUTE 'ALTER INDEX IF EXISTS ' || old || ' RENAME TO ' || {name};
-    END IF;
-    IF NOT EXISTS (SELECT FROM pg_class WHERE oid = built) THEN
-        EXECUTE {create};
-    END IF;
-END"""
+_SQL: Final = load_sql(__name__, unfinished_prefix=UNFINISHED_INDEX)
 
 
 class Build(msgspec.Struct, frozen=True):
@@ -96,7 +71,7 @@ class ConcurrentIndex:
     def exists(self, cursor: psycopg.Cursor[Any]) -> bool:
         """Return whether the name is taken, so that the statement will fail or do nothing."""
         name = self._name.text.lower() if self._name.kind == TokenKind.WORD else self._name.text
-        return bool(cursor.execute(_EXISTS, (name, self._table)).rowcount)
+        return bool(cursor.execute(_SQL["name_is_taken"], (name, self._table)).rowcount)
 
     def renaming(self, cursor: psycopg.Cursor[Any]) -> str:
         """For a DROP, return the statement that renames the index, or "" if it needs a lock on its table."""
@@ -106,7 +81,7 @@ class ConcurrentIndex:
         if words[1] != "INDEX" or words.has(("CASCADE", "RESTRICT", ",")):
             self.reason_to_lock = _NOT_PLAIN_DROP
             return ""
-        found = cursor.execute(_TO_DROP, (name,)).fetchone()
+        found = cursor.execute(_SQL["index_to_drop"], (name,)).fetchone()
         if found is None:  # the statement will fail or do nothing
             self.reason_to_lock = ""
             return ""
@@ -121,7 +96,8 @@ class ConcurrentIndex:
         """Have all nodes build the index. Returns those that have not, with the reasons. May set `reason_to_lock`."""
         sql = self._sql[: self._name.start] + self._temporary + self._sql[self._name.stop :]
         arguments = {"build": Build(self._temporary, sql, settings, after), "everywhere": True}
-        node, pause = load_settings(), FIRST_PAUSE
+        node = load_settings()
+        pause = FIRST_PAUSE
         try:
             while True:
                 answers = ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)
@@ -138,7 +114,9 @@ class ConcurrentIndex:
     def adoption(self, connection: psycopg.Connection[Any]) -> str:
         """Return the statement that gives the index its name."""
         name = self._sql[self._name.start : self._name.stop]
-        code = SQL(_ADOPT).format(temporary=self._temporary, name=name, create=without_concurrently(self._sql))
+        code = SQL(_SQL["adopt_index"]).format(
+            temporary=self._temporary, name=name, create=without_concurrently(self._sql)
+        )
         return f"DO {Literal(code.as_string(connection)).as_string(connection)}"
 
     def warn(self, reason: str, node_id: str = "") -> None:
@@ -158,7 +136,7 @@ def _table_in(sql: str, words: Words) -> str:
 
 def drop_unfinished(connection: psycopg.Connection[Any]) -> None:
     """Drop the indexes that no entry has adopted. Call this outside a transaction."""
-    for (name,) in connection.execute(_UNFINISHED.encode()).fetchall():
+    for (name,) in connection.execute(_SQL["unfinished_indexes"].encode()).fetchall():
         connection.execute(f"DROP INDEX IF EXISTS {name}".encode())
 
 
@@ -171,7 +149,7 @@ def rule_out_unfinished(applying: psycopg.Connection[Any], error: psycopg.Error)
     if applying.closed or isinstance(error, (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation)):
         return
     with psycopg.Connection.connect(**parameters_of(applying), autocommit=True) as connection:
-        if not connection.execute(_UNFINISHED.encode()).rowcount:
+        if not connection.execute(_SQL["unfinished_indexes"].encode()).rowcount:
             return
         applying.close()
         logger.warning(

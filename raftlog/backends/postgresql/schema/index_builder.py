@@ -35,7 +35,9 @@ class IndexBuilder(Component):
 
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
-        self._alias, self._state, self._ask = settings.database, service.state, ask
+        self._alias = settings.database
+        self._state = service.state
+        self._ask = ask
         self._lock = threading.Lock()  # protects the fields below
         self._build: Build | None = None
         self._answer = ""
@@ -48,7 +50,8 @@ class IndexBuilder(Component):
         build = msgspec.convert(arguments["build"], Build)
         with self._lock:
             if build != self._build:
-                self._build, self._answer = build, BUILDING
+                self._build = build
+                self._answer = BUILDING
                 self.wake()
             self._asked_at = clock.monotonic()
             answers = {self._node_id: self._answer}

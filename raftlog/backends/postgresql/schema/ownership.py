@@ -10,17 +10,11 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.sql.files import load_sql
 
-# The project reads the tables in its own schema, and their owner is part of a snapshot. The functions must have the
-# node's privileges, even if they were created before it had its own role.
-_ASSIGNMENTS: Final = f"""
-SELECT format('ALTER TABLE %%s OWNER TO %%I', oid::regclass, %(site)s::text) FROM pg_class
-WHERE relname IN ({OWN_TABLES_SQL}) AND relkind = 'r'
-    AND pg_get_userbyid(relowner) = session_user AND session_user <> %(site)s
-UNION ALL SELECT format('ALTER FUNCTION %%s OWNER TO SESSION_USER', oid::regprocedure) FROM pg_proc
-WHERE pronamespace = 'raftlog'::regnamespace AND pg_get_userbyid(proowner) <> session_user"""
+_SQL: Final = load_sql(__name__, own_table_names=OWN_TABLES_SQL)
 
 
 def assign_own_objects(cursor: psycopg.Cursor[Any], site_role: str) -> None:
-    for (statement,) in cursor.execute(_ASSIGNMENTS.encode(), {"site": site_role}).fetchall():
+    for (statement,) in cursor.execute(_SQL["change_owners"].encode(), {"site": site_role}).fetchall():
         cursor.execute(statement.encode())

@@ -28,7 +28,9 @@ class RoleSurvey(Component):
 
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
-        self._alias, self._state, self._ask = settings.database, service.state, ask
+        self._alias = settings.database
+        self._state = service.state
+        self._ask = ask
         self._answers: dict[str, Any] = {}  # by peer: its last ServerRoles
         self.add_thread("roles", self._main)
 

@@ -25,6 +25,7 @@ from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask, is_listening
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words, postgresql_tokens
 
 REQUEST: Final = "describe_roles"
@@ -55,51 +56,9 @@ class ServerRoles(msgspec.Struct, frozen=True):
 # By member. None: its node has not answered.
 Servers = Mapping[str, ServerRoles | None]
 
-# Each role, whether it bypasses row security, and whether the node meets Need.MEMBERSHIP for it.
-_SERVER: Final = """
-SELECT rolname::text, rolsuper OR rolbypassrls, pg_has_role(session_user, oid, 'USAGE') AND pg_has_role(
-    session_user, oid, CASE WHEN current_setting('server_version_num')::int >= 160000 THEN 'SET' ELSE 'MEMBER' END)
-FROM pg_roles"""
+_SQL: Final = load_sql(__name__)
 
-# pg_shdepend omits the roles that initdb creates, so owners are read from pg_class and pg_proc.
-# Returns the rows of a Requirements for the present schema.
-_REQUIRED: Final = """
-WITH of_extension AS (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'),
-project_schema AS (SELECT oid FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$|raftlog$)'),
-relation AS (
-    SELECT * FROM pg_class
-    WHERE relkind IN ('r', 'p', 'v', 'm', 'S', 'f') AND relnamespace IN (TABLE project_schema)
-        AND (tableoid, oid) NOT IN (TABLE of_extension)),
-dependency AS (
-    SELECT * FROM pg_shdepend
-    WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-        AND refclassid = 'pg_authid'::regclass AND (classid, objid) NOT IN (TABLE of_extension)
-        AND CASE classid
-            WHEN 'pg_class'::regclass THEN objid IN (SELECT oid FROM relation)
-            WHEN 'pg_namespace'::regclass THEN objid IN (TABLE project_schema)
-            WHEN 'pg_extension'::regclass THEN false
-            ELSE coalesce((pg_identify_object(classid, objid, 0)).schema, '') !~ '^(pg_|raftlog$)' END),
-required (need, role, reason) AS (
-    SELECT 'role', pg_get_userbyid(refobjid), 'the schema refers to it' FROM dependency
-    UNION ALL SELECT 'membership', pg_get_userbyid(relowner), 'it owns ' || relname FROM relation
-    UNION ALL SELECT 'membership', pg_get_userbyid(proowner), 'it owns the function ' || proname FROM pg_proc
-        WHERE oid >= 16384 AND pronamespace IN (TABLE project_schema) AND (tableoid, oid) NOT IN (TABLE of_extension)
-            AND NOT EXISTS (  -- a superuser owns the constructors of a range type, whoever has created it
-                SELECT FROM pg_depend WHERE (classid, objid, deptype) = (pg_proc.tableoid, pg_proc.oid, 'i'))
-    UNION ALL SELECT 'bypass', '', 'table ' || relname || ' has FORCE ROW LEVEL SECURITY' FROM relation
-        WHERE relrowsecurity AND relforcerowsecurity
-    -- The node has an owner's privileges, so it loses those that the owner gives up.
-    UNION ALL SELECT 'membership', 'pg_read_all_data', 'the owner of ' || relname || ' may not read it' FROM relation
-        WHERE relkind IN ('r', 'm', 'S') AND NOT has_table_privilege(relowner, oid, 'SELECT')
-    UNION ALL SELECT 'membership', 'pg_write_all_data', format('the owner of %s lacks %s', relname, privilege_type)
-        FROM relation, aclexplode(relacl)
-        WHERE relkind IN ('r', 'p') AND privilege_type IN ('INSERT', 'UPDATE', 'DELETE')
-            AND NOT has_table_privilege(relowner, oid, privilege_type))
-SELECT need, role::text, min(reason) FROM required GROUP BY need, role"""
 _NAMED_ROLES: Final = "SELECT rolname::text FROM pg_roles WHERE rolname = ANY(%s) AND rolname !~ '^pg_'"
-# The site's role, which every node may act as, owns the apply metadata.
-_IS_SITE_ROLE: Final = """
-SELECT FROM pg_class WHERE relname = 'raftlog_appliedindex' AND pg_get_userbyid(relowner) = %s"""
 _SOURCES: Final = "SELECT prosrc FROM pg_proc WHERE oid >= 16384 AND proname = ANY(%s)"
 
 # A statement without one of these words takes no role as an argument.
@@ -117,12 +76,12 @@ _SWITCHES_ROLE: Final = re.compile(
 
 def required_by_schema(cursor: psycopg.Cursor[Any]) -> Requirements:
     """Return what a host needs to hold this database."""
-    return {(need, role): reason for need, role, reason in query(cursor, _REQUIRED)}
+    return {(need, role): reason for need, role, reason in query(cursor, _SQL["required_by_schema"])}
 
 
 def required_to_act_as(cursor: psycopg.Cursor[Any], role: str) -> Requirements:
     """Return what a node needs to repeat a statement of this role."""
-    return {} if query(cursor, _IS_SITE_ROLE, role) else {(Need.MEMBERSHIP, role): "it runs this statement"}
+    return {} if query(cursor, _SQL["is_site_role"], role) else {(Need.MEMBERSHIP, role): "it runs this statement"}
 
 
 def _required_by_text(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo) -> Requirements:
@@ -143,9 +102,11 @@ def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo
     if words.has(("FUNCTION", "PROCEDURE")):  # its body does not run yet
         return words.has(("SET",), ("ROLE",))
     if info.word == "DO":
-        sources, calls = [token.text for token in words.tokens], re.findall(r"(\w+)\s*\(", sql.lower())
+        sources = [token.text for token in words.tokens]
+        calls = re.findall(r"(\w+)\s*\(", sql.lower())
     else:
-        sources, calls = [sql], list(info.calls)
+        sources = [sql]
+        calls = list(info.calls)
     if calls:
         sources += [source for (source,) in query(cursor, _SOURCES, calls)]
     return any(_SWITCHES_ROLE.search(source) for source in sources)
@@ -168,7 +129,8 @@ def describe_server(alias: str) -> ServerRoles:
 
 def read_roles(connection: psycopg.Connection[Any], site: str) -> ServerRoles:
     """`connection` is one of the node's."""
-    rows, node_role = connection.execute(_SERVER).fetchall(), connection.info.user
+    rows = connection.execute(_SQL["server_roles"]).fetchall()
+    node_role = connection.info.user
     bypasses = any(name == node_role and bypasses for name, bypasses, _ in rows)
     return ServerRoles(node_role, site, bypasses, {name: is_member for name, _, is_member in rows})
 
@@ -248,8 +210,10 @@ class RoleCheck:
     """Decides whether every host can repeat one schema statement. Create it before that statement runs."""
 
     def __init__(self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]) -> None:
-        self._cursor, self._log = cursor, log
-        self._role, self._login = settings["role"], settings["session_authorization"]
+        self._cursor = cursor
+        self._log = log
+        self._role = settings["role"]
+        self._login = settings["session_authorization"]
         # Every host holds the present schema, so it meets these already.
         self._met = required_by_schema(cursor)
 

@@ -86,7 +86,8 @@ def update_by_address(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
 def update_all_if_unchanged(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
     """Fails unless it finds every row. Parameters: arrays() of those of update_if_unchanged(), and how many rows."""
     given, (*values, image) = _given(len(columns) + len(table.key) + 1)
-    new, key = values[: len(columns)], values[len(columns) :]
+    new = values[: len(columns)]
+    key = values[len(columns) :]
     update = (
         f"{_update(table, columns, new)} FROM {given} WHERE {_has_key(table, key)} AND {table.image_text} = {image}"
     )

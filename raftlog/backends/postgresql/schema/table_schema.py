@@ -24,117 +24,19 @@ from raftlog.backends.postgresql.capture.row_text import Image, fields
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.column_types import DESCRIPTION, ColumnType, identifier
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, SessionEffects, of_stored_code
+from raftlog.sql.files import load_sql
 
 _BUILT_IN_VALUE: Final = re.compile(r'"pg_catalog"\."(?!_?reg)')
 _PART: Final = r'(?:"(?:[^"]|"")+"|[^."]+)'
 _TABLE_NAME: Final = re.compile(rf"(?:({_PART})\.)?({_PART})")
 
-# The OID, schema and name of each table, and PostgreSQLTable.is_opaque and is_view.
-_TABLES: Final = """
-SELECT c.oid, n.nspname, c.relname, c.relrowsecurity OR EXISTS (
-        SELECT 1 FROM pg_trigger t WHERE t.tgrelid = c.oid AND NOT t.tgisinternal AND t.tgname NOT LIKE 'raftlog\\_%%')
-    OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid), c.relkind = 'm'
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind IN ('r', 'm')"""
-_TABLE_BY_NAME: Final = f"""{_TABLES} AND n.nspname = %s AND c.relname = %s"""
-_TABLE_BY_OID: Final = f"""{_TABLES} AND c.oid = %s"""
-# The columns of a table, as the fields of a _Column. Parameter: its OID.
-# Nothing here depends on the session's search_path, so every host describes a table in the same way. Nothing locks
-# the table, as pg_get_expr() would: a commit runs this after PREPARE, and would wait for its own transaction.
-_COLUMNS: Final = f"""
-SELECT a.attname, a.attnum, concat_ws(' ', tn.nspname, t.typname, a.atttypmod), a.attgenerated <> '',
-    a.attidentity = 'a',
-    a.attidentity <> '' OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false),
-    description.*
-FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid JOIN pg_namespace tn ON tn.oid = t.typnamespace
-LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum, LATERAL ({DESCRIPTION}) AS description
-WHERE a.attrelid = %s AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum"""
-# The indexes of a table, as the fields of an _Index. Parameter: its OID.
-_INDEXES: Final = """
-SELECT i.indisprimary, i.indisunique OR i.indisexclusion,
-    i.indpred IS NULL AND i.indexprs IS NULL AND NOT i.indisexclusion, (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[]
-FROM pg_index i WHERE i.indrelid = %s ORDER BY i.indexrelid"""
-# The condition that pg_class c is an extension's table that the role cannot write, and so cannot give triggers or rows.
-IS_READ_ONLY_EXTENSION: Final = """(NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
-    AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')))"""
-# The condition that pg_class c is one of the project's unlogged tables or sequences, which cannot be replicated.
-IS_UNLOGGED: Final = """relpersistence = 'u' AND relkind IN ('r', 'p', 'S')
-    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))"""
-# The condition that pg_class c in pg_namespace n is permanent, and belongs to the project.
-_IS_OF_PROJECT: Final = f"""c.relpersistence = 'p' AND c.relname NOT IN ({OWN_TABLES_SQL})
-    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog') AND NOT {IS_READ_ONLY_EXTENSION}"""
-# The condition that it is a replicated table.
-IS_REPLICATED: Final = f"""c.relkind = 'r' AND {_IS_OF_PROJECT}"""
-# The condition that it is a replicated table or a materialized view.
-HAS_ROWS: Final = f"""c.relkind IN ('r', 'm') AND {_IS_OF_PROJECT}"""
-_NAMES: Final = f"""
-SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE {IS_REPLICATED}"""
+_SQL: Final = load_sql(__name__, description=DESCRIPTION, own_table_names=OWN_TABLES_SQL)
+IS_READ_ONLY_EXTENSION: Final = _SQL["is_read_only_extension"]
+IS_UNLOGGED: Final = _SQL["is_unlogged"]
+IS_REPLICATED: Final = _SQL["is_replicated"]
+HAS_ROWS: Final = _SQL["has_rows"]
 
-# Functions that may write, including those of extensions.
-_VOLATILE: Final = """
-SELECT p.proname FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-WHERE p.provolatile = 'v' AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')"""
-# Pairs of a relation and another one that a statement on it may reach.
-_PASSES_ON: Final = """
-    SELECT inhparent, inhrelid FROM pg_inherits
-    UNION ALL SELECT confrelid, conrelid FROM pg_constraint
-    WHERE contype = 'f' AND NOT (confdeltype IN ('a', 'r') AND confupdtype IN ('a', 'r'))
-    UNION ALL SELECT ev_class, refobjid FROM pg_rewrite r
-    JOIN pg_depend ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
-    WHERE r.oid >= 16384"""
-# Tables and views on which a write may run triggers or rules, also those of a table that the write is passed on to.
-_TRIGGERED: Final = f"""
-WITH RECURSIVE passes_on (source, target) AS ({_PASSES_ON}), triggered (id) AS (
-    SELECT ev_class FROM pg_rewrite WHERE ev_type <> '1'
-    UNION SELECT tgrelid FROM pg_trigger WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\\_%'
-    UNION SELECT source FROM passes_on JOIN triggered ON id = target
-)
-SELECT relname FROM pg_class WHERE oid IN (TABLE triggered)"""
-# The name, source and language of each function that may leave something in a session.
-# Extensions such as PostGIS have many functions with dynamic SQL, none of which is meant to change the session.
-# A body in BEGIN ATOMIC is reduced to its calls, because printing it would lock its tables.
-_SOURCES: Final = r"""
-SELECT proname, coalesce((
-    SELECT string_agg(called.proname || '()', ', ') FROM regexp_matches(p.prosqlbody::text, ':funcid (\d+)', 'g') AS id
-    JOIN pg_proc called ON called.oid = id[1]::oid), prosrc), lanname
-FROM pg_proc p JOIN pg_language l ON l.oid = prolang
-WHERE p.oid >= 16384 AND pronamespace::regnamespace::text <> 'raftlog' AND lanname NOT IN ('c', 'internal')
-    AND (prosrc ~* 'set_config|advisory_lock' OR NOT EXISTS (
-        SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_proc'::regclass, p.oid, 'e')))"""
-# Pairs of a relation and a function or relation that it uses. pg_depend leaves out PostgreSQL's own functions.
-_USES: Final = f"""
-WITH parts (classid, objid, relation) AS (
-    SELECT tableoid, oid, tgrelid FROM pg_trigger UNION ALL SELECT tableoid, oid, ev_class FROM pg_rewrite
-    UNION ALL SELECT tableoid, oid, adrelid FROM pg_attrdef UNION ALL SELECT tableoid, oid, polrelid FROM pg_policy)
-SELECT relname, proname FROM parts JOIN pg_depend USING (classid, objid) JOIN pg_class c ON c.oid = relation
-JOIN pg_proc p ON (refclassid, refobjid) = (p.tableoid, p.oid)
-UNION SELECT a.relname, b.relname FROM ({_PASSES_ON}) AS passes_on (source, target)
-JOIN pg_class a ON a.oid = source JOIN pg_class b ON b.oid = target"""
 _DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
-# The tables whose foreign keys refer to a table. Parameter: its OID.
-_REFERRING_TABLES: Final = """
-SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid
-JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.confrelid = %s"""
-# The tables to which a table's foreign keys refer. Parameter: its OID.
-_REFERENCED_TABLES: Final = """
-SELECT n.nspname, c.relname FROM pg_constraint k JOIN pg_class c ON c.oid = k.confrelid
-JOIN pg_namespace n ON n.oid = c.relnamespace WHERE k.contype = 'f' AND k.conrelid = %s"""
-# The relations, and the functions with "()" after their names, whose results depend on the server or that may write.
-# A view counts if it uses any of the others, or another view. The project's objects have OIDs from 16384.
-_ON_PRIMARY: Final = r"""
-WITH calls AS (
-    SELECT oid, proname FROM pg_proc p WHERE proname <> 'set_config' AND (provolatile = 'v' AND prorettype <> 2281
-        OR proname IN ('now', 'statement_timestamp', 'transaction_timestamp', 'age', 'pg_backend_pid')
-        OR proname ~ '^(txid_|pg_current_(xact|snap))'
-        OR provolatile = 's' AND oid >= 16384 AND pronamespace::regnamespace::text <> 'raftlog' AND NOT EXISTS (
-            SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_proc'::regclass, p.oid, 'e'))))
-SELECT proname || '()' FROM calls UNION ALL SELECT relname FROM pg_class WHERE relkind = 'S'
-UNION ALL SELECT unnest('{pg_locks,pg_stat_activity,pg_sequences,pg_prepared_xacts}'::text[])
-UNION ALL SELECT relname FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class WHERE c.oid >= 16384 AND relkind = 'v'
-    AND (ev_action::text ~ 'SQLVALUEFUNCTION|:hasForUpdate true' OR EXISTS (
-        SELECT FROM regexp_matches(ev_action::text, ':(funcid|relid) (\d+)', 'g') AS used
-        WHERE used[2]::oid <> c.oid AND used[2]::oid = ANY (ARRAY(
-            SELECT oid FROM calls UNION ALL SELECT oid FROM pg_class WHERE relkind IN ('v', 'S')))))"""
 
 
 class _Column(NamedTuple):
@@ -256,10 +158,12 @@ class Schema:
 
     def share(self, version: int, catalog: Catalog) -> None:
         """From now on use a catalog together with other connections, until forget()."""
-        self.version, self._catalog = version, catalog
+        self.version = version
+        self._catalog = catalog
 
     def forget(self) -> None:
-        self.version, self._catalog = -1, Catalog()
+        self.version = -1
+        self._catalog = Catalog()
 
     def name(self, schema: str, table: str) -> str:
         return _name_part(table) if schema == self.project_schema else f"{_name_part(schema)}.{_name_part(table)}"
@@ -271,10 +175,10 @@ class Schema:
     def table(self, name: str) -> PostgreSQLTable:
         """Raises KeyError if there is no such table."""
         table_schema = self._catalog.by_name.get(name)
-        return table_schema or self._load(_TABLE_BY_NAME, *self._split(name))
+        return table_schema or self._load(_SQL["table_by_name"], *self._split(name))
 
     def table_by_oid(self, oid: int) -> PostgreSQLTable:
-        return self._catalog.by_oid.get(oid) or self._load(_TABLE_BY_OID, oid)
+        return self._catalog.by_oid.get(oid) or self._load(_SQL["table_by_oid"], oid)
 
     def find(self, name: str) -> PostgreSQLTable | None:
         try:
@@ -290,18 +194,19 @@ class Schema:
 
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
-        return sorted(self.name(*row) for row in query(self._cursor, _NAMES))
+        return sorted(self.name(*row) for row in query(self._cursor, _SQL["table_names"]))
 
     def code(self) -> tuple[frozenset[str], frozenset[str]]:
         """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
-        return self._names(_VOLATILE), self._names(_TRIGGERED)
+        return self._names(_SQL["volatile_functions"]), self._names(_SQL["triggered_relations"])
 
     def session_effects(self, names: frozenset[str]) -> SessionEffects:
         """Return what the project's code may leave in the session of a statement with these names."""
-        catalog, effects = self._catalog, NO_EFFECTS
+        catalog = self._catalog
+        effects = NO_EFFECTS
         if catalog.session_effects is None:
-            functions = query(self._cursor, _SOURCES)
-            catalog.session_effects = of_stored_code(functions, query(self._cursor, _USES) if functions else [])
+            functions = query(self._cursor, _SQL["function_sources"])
+            catalog.session_effects = of_stored_code(functions, query(self._cursor, _SQL["uses"]) if functions else [])
         for name in catalog.session_effects.keys() & names:
             effects = effects.merge(catalog.session_effects[name])
         return effects
@@ -316,12 +221,12 @@ class Schema:
 
     def needs_primary(self, words: frozenset[str], calls: frozenset[str]) -> bool:
         """Return whether a query with these names and calls may lock, write, or depend on its server."""
-        names = self._names(_ON_PRIMARY)
+        names = self._names(_SQL["names_that_need_primary"])
         return not names.isdisjoint(words) or any(f"{name}()" in names for name in calls)
 
     def referenced(self, table: PostgreSQLTable, *, is_parent: bool) -> set[str]:
         """Return the tables on the other side of a table's foreign keys."""
-        sql = _REFERRING_TABLES if is_parent else _REFERENCED_TABLES
+        sql = _SQL["referring_tables"] if is_parent else _SQL["referenced_tables"]
         return {self.name(*row) for row in query(self._cursor, sql, table.oid)}
 
     def views(self) -> frozenset[str]:
@@ -332,11 +237,11 @@ class Schema:
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, is_opaque, is_view = found[0]
-        rows = [_Column.of(row) for row in query(self._cursor, _COLUMNS, oid)]
+        rows = [_Column.of(row) for row in query(self._cursor, _SQL["columns"], oid)]
         stored = [row for row in rows if not row.is_generated]
         positions = {row.name: position for position, row in enumerate(stored)}
         by_number = {row.number: position for position, row in enumerate(stored)}
-        indexes = [_Index(*row) for row in query(self._cursor, _INDEXES, oid)]
+        indexes = [_Index(*row) for row in query(self._cursor, _SQL["indexes"], oid)]
         key, unique = _key_and_unique(indexes, by_number)
         always_identity = frozenset(positions[row.name] for row in stored if row.is_always_identity)
         unique = unique | always_identity if key else frozenset(positions.values())

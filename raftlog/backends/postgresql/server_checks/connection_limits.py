@@ -50,7 +50,8 @@ def limits(server: Mapping[str, Any], applications: int, members: int) -> Iterat
     """Yield the limits of a server, as database_access.describe() has reported it."""
     needed = required(applications, members)
     formula = f"{applications} for the applications of all hosts + {needed - applications} for the nodes"
-    reserved, others = int(server["reserved"]), int(server["other_sessions"])
+    reserved = int(server["reserved"])
+    others = int(server["other_sessions"])
     total = needed + reserved + others
     total_formula = f"{formula} + {reserved} reserved"
     if others:

@@ -17,11 +17,10 @@ from typing import Any, Final
 
 from django.db import connections
 
-from raftlog.sql.files import load_sql
-from raftlog.backends.postgresql.server_checks import connection_limits
 from raftlog.conf import Settings, SettingsError, parse_address
 from raftlog.operations.ask import ask, in_parallel
 from raftlog.operations.status.reach import MAX_TIMEOUT
+from raftlog.sql.files import load_sql
 
 DESCRIBE: Final = "describe_database_server"
 TRY: Final = "try_database_servers"
@@ -50,7 +49,8 @@ def describe(settings: Settings, timeout: float) -> Found:
         return found
     address = pooling.published_address(settings.database)
     parts = conninfo_to_dict(address)
-    host, port = str(parts.get("host", "")), int(parts.get("port") or 5432)
+    host = str(parts.get("host", ""))
+    port = int(parts.get("port") or 5432)
     is_listening = host.startswith("/")
     with suppress(OSError), socket.create_connection((host, port), timeout):
         is_listening = True
@@ -63,7 +63,8 @@ def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float
     """Connect to each published address as this host's applications would. A node's response to TRY."""
     from raftlog.backends.postgresql.sessions import pooling
 
-    own, timeout = _own_parameters(settings), min(timeout, MAX_TIMEOUT)
+    own = _own_parameters(settings)
+    timeout = min(timeout, MAX_TIMEOUT)
     parameters = {name: pooling.parameters_for(own, each) for name, each in addresses.items()}
     found = in_parallel(lambda name: _inspect(parameters[name], timeout), addresses, timeout + 1)
     return {name: found.get(name, {"error": "the connection timed out"}) for name in addresses}
@@ -107,7 +108,8 @@ def missing_lines(
     settings: Settings, clients: Mapping[str, str], server: Found, attempts: Mapping[str, Found]
 ) -> dict[str, list[str]]:
     """Return the lines that a server's files lack. `clients` maps the other members to their nodes' addresses."""
-    conf, hba = [], []
+    conf = []
+    hba = []
     listening = [name.strip() for name in server["listen_addresses"].split(",") if name.strip()]
     is_reached = server["is_listening"] or any(not each["error"] for each in attempts.values())
     if not is_reached and not {"*", server["host"]} & set(listening):

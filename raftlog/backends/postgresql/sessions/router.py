@@ -71,7 +71,7 @@ def _await_entry(index: int, epoch: int) -> str:
     """
     return (
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
-        f"SELECT * FROM raftlog.enter({index}); SELECT raftlog.require_open({epoch}); COMMIT"
+        f"SELECT * FROM raftlog.await_applied({index}); SELECT raftlog.require_open({epoch}); COMMIT"
     )
 
 
@@ -139,7 +139,9 @@ class Router:
         return bool(new)
 
     def settings_changed(self, session: Session, *, is_certain: bool = True) -> None:
-        self._newest, self._is_copied, session.has_settings = session, False, True
+        self._newest = session
+        self._is_copied = False
+        session.has_settings = True
         self._must_copy |= is_certain
         self.has_own_state |= is_certain
 
@@ -156,7 +158,9 @@ class Router:
         """Prepare a session for the next statement, outside a transaction. Call release() after a remote one's."""
         if session is not self._newest and not self._is_copied:
             session.copy_settings(self._newest, self.setting_names)
-            self._newest, self._is_copied, self._must_copy = self.local, True, False
+            self._newest = self.local
+            self._is_copied = True
+            self._must_copy = False
             if self._sets_idle_timeout and self._remote is not None:
                 self.local.note_idle_timeout()
                 self._remote.idle_timeout = self.local.idle_timeout
@@ -164,7 +168,8 @@ class Router:
             self.local.suspend_idle_timeout()  # a transaction may take any time
         elif self._remote is not None:
             self.keep_busy(self._remote)
-        self._in_use, session.used_at = session, clock.monotonic()
+        self._in_use = session
+        session.used_at = clock.monotonic()
         return session
 
     def release(self) -> None:
@@ -208,7 +213,8 @@ class Router:
         self._is_cancelled = False
         primary = _primaries.get(self.local.database)
         index = 0 if self._has_everything(primary) else self.log.read_index()
-        deadline, reason = clock.monotonic() + self.log.timeout, "the cluster has no primary"
+        deadline = clock.monotonic() + self.log.timeout
+        reason = "the cluster has no primary"
         while True:
             if primary is not None:
                 self._primary = primary
@@ -239,7 +245,8 @@ class Router:
         waiting = session.discarding_sequences(primary.epoch) + _await_entry(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
         begun = Begun(session, primary.epoch, *session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}"))
-        session.epoch, session.can_prepare = primary.epoch, begun.can_prepare
+        session.epoch = primary.epoch
+        session.can_prepare = begun.can_prepare
         return begun
 
     @forks.using_node
@@ -297,7 +304,9 @@ class Router:
         return not self.local.connection.closed and self._look_up() != self._primary
 
     def close(self) -> None:
-        remote, self._remote, self.last = self._remote, None, self.local
+        remote = self._remote
+        self._remote = None
+        self.last = self.local
         if remote is not None:
             self._has_given_up_state |= remote.is_pinned
             remote.connection.close()
@@ -364,7 +373,8 @@ class Router:
         return self._remote or self.local
 
     def _attach(self, remote: Session) -> None:
-        here, there = self.local.connection, remote.connection
+        here = self.local.connection
+        there = remote.connection
         there.local_transaction = here.local_transaction
         there.watch = self._watch
         there.add_notice_handler(self._forward_notice)
@@ -381,7 +391,9 @@ class Router:
         remote = self._remote
         assert remote is not None
         self._has_given_up_state |= remote.is_pinned or (self._newest is remote and self._must_copy)
-        self._remote, self._newest, self.last = None, self.local, self.local
+        self._remote = None
+        self._newest = self.local
+        self.last = self.local
         vars(remote.connection).pop("local_transaction", None)
         remote.connection.close()
         if self._has_given_up_state:

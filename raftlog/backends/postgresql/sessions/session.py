@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from math import inf
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -24,10 +23,11 @@ from psycopg.rows import tuple_row
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.changes import Capture
-from raftlog.backends.postgresql.sessions.pooling import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, describe_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
+from raftlog.backends.postgresql.sessions.pooling import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.sql.session_effects import Effect
+from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 
 CATALOG_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views
@@ -35,27 +35,7 @@ MAX_DATABASES: Final = 16  # a test process sees many
 FIRST_OWN_OID: Final = 16_384
 _STATUSES: Final = {status.value: status for status in TransactionStatus}  # calling the enum is ten times slower
 
-# Whether the session has used temporary objects, has an advisory lock, and has other objects that cannot be copied.
-# The cursor of an iterator() does not count, because only the Python object that has declared it fetches from it.
-_STATE: Final = """
-SELECT pg_my_temp_schema() <> 0,
-    EXISTS (SELECT FROM pg_lock_status() WHERE pid = pg_backend_pid() AND locktype = 'advisory'), EXISTS (
-    SELECT FROM pg_depend WHERE (refclassid, refobjid) = ('pg_namespace'::regclass, pg_my_temp_schema())
-    UNION ALL SELECT FROM pg_prepared_statements WHERE from_sql
-    UNION ALL SELECT FROM pg_cursors WHERE is_holdable AND name !~ '^_django_curs_')"""
-# A template for str.format(). Behind a pooler, any session may run the next transaction, so each must remember its own epoch.
-_DISCARD_IF_OUTDATED: Final = """DO $$ BEGIN
-    IF current_setting('raftlog.epoch', true) IS DISTINCT FROM '{epoch}' THEN
-        DISCARD SEQUENCES;
-        SET raftlog.epoch = {epoch};
-    END IF;
-END $$"""
-# Switches idle_session_timeout off, and returns the value with which SET restores it.
-_SUSPEND_IDLE_TIMEOUT: Final = """
-SELECT CASE source WHEN 'session' THEN setting ELSE 'DEFAULT' END FROM pg_settings WHERE name = 'idle_session_timeout';
-SET idle_session_timeout = 0"""
-# The OIDs of a type and of its array. The last row is for the type that the search path finds.
-_OIDS: Final = "SELECT oid::bigint, typarray::bigint FROM pg_type WHERE typname = %s ORDER BY pg_type_is_visible(oid)"
+_SQL: Final = load_sql(__name__)
 
 
 class _CachedCatalog(NamedTuple):
@@ -80,7 +60,8 @@ class Session:
     """One session on a server. `address` is that of the primary's server, or "" for this host's own."""
 
     def __init__(self, connection: Any, address: str = "") -> None:
-        self.connection, self.address = connection, address
+        self.connection = connection
+        self.address = address
         self.cursor: psycopg.Cursor[Any] = _OwnCursor(connection, row_factory=tuple_row)
         info = describe_session(self.cursor)
         connection.has_pooler = info.has_pooler
@@ -143,7 +124,7 @@ class Session:
 
     def note_state(self) -> None:
         """Call this outside a transaction, after a statement that may have left something in the session."""
-        ((self.has_temporary, self.has_lock, self.has_objects),) = settings.query(self.cursor, _STATE)
+        ((self.has_temporary, self.has_lock, self.has_objects),) = settings.query(self.cursor, _SQL["session_state"])
 
     def has_ended(self) -> bool:
         """Return whether the server has closed this idle session, without a round trip."""
@@ -155,12 +136,13 @@ class Session:
     def discarding_sequences(self, epoch: int) -> str:
         """Return SQL that drops the values which the session has cached in an earlier epoch (rule: sessions)."""
         if self.connection.has_pooler:
-            return _DISCARD_IF_OUTDATED.format(epoch=epoch) + ";"
+            return _SQL["discard_outdated_sequences"].format(epoch=epoch) + ";"
         return "" if self.epoch in (0, epoch) else "DISCARD SEQUENCES;"
 
     def copy_settings(self, source: Session, names: Iterable[str]) -> None:
         settings.copy_session(source.cursor, self.cursor, names)
-        self.has_settings, self._suspended_timeout = True, ""
+        self.has_settings = True
+        self._suspended_timeout = ""
         self.keep_alive()
 
     def note_idle_timeout(self) -> None:
@@ -168,10 +150,11 @@ class Session:
 
     def suspend_idle_timeout(self) -> None:
         if self.idle_timeout and not (self._suspended_timeout or self.connection.has_pooler):
-            self._suspended_timeout = self.fetch_value(_SUSPEND_IDLE_TIMEOUT)
+            self._suspended_timeout = self.fetch_value(_SQL["suspend_idle_timeout"])
 
     def resume_idle_timeout(self) -> None:
-        value, self._suspended_timeout = self._suspended_timeout, ""
+        value = self._suspended_timeout
+        self._suspended_timeout = ""
         if value:
             with suppress(psycopg.OperationalError):  # the next statement reports a lost session
                 self.run(f"SET idle_session_timeout = {value}")
@@ -230,7 +213,7 @@ class Session:
         return psycopg_internals.renumber_adapters(adapters, new_oids)
 
     def _oids_of(self, type_name: str) -> tuple[int, int] | None:
-        if type_name not in self._oids and (rows := settings.query(self.cursor, _OIDS, type_name)):
+        if type_name not in self._oids and (rows := settings.query(self.cursor, _SQL["type_oids"], type_name)):
             self._oids[type_name] = rows[-1]
         return self._oids.get(type_name)
 

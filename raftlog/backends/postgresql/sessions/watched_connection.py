@@ -56,7 +56,8 @@ class WatchedConnection(psycopg.Connection[Any]):
                 ready &= waiting.Ready.W
 
     def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
-        due, ready = clock.monotonic() + WATCH_INTERVAL, None
+        due = clock.monotonic() + WATCH_INTERVAL
+        ready = None
         while True:
             try:
                 wanted = gen.send(ready)

@@ -44,6 +44,7 @@ from raftlog.exceptions import SnapshotError
 from raftlog.raft.log.access import create_private
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
 from raftlog.snapshots.space import Need, Size
+from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
 OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
@@ -69,56 +70,7 @@ _OWN_SETTINGS: Final = (
     "SET default_transaction_isolation = 'read committed'; SET ROLE NONE"
 )
 _SIZE: Final = "SELECT pg_database_size(current_database())"
-# The project's new tables and materialized views, as a list for ANALYZE.
-_OWN_RELATIONS: Final = f"""
-SELECT string_agg(oid::regclass::text, ', ') FROM pg_class WHERE relkind IN ('r', 'p', 'm')
-AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{OLD})'"""
-# Each table and materialized view with its size, beginning with the smallest.
-_STORED: Final = (
-    "SELECT oid::regclass::text, pg_total_relation_size(oid) FROM pg_class WHERE relkind IN ('r', 'm') "
-    "AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)' ORDER BY 2"
-)
-# The tables whose rows a snapshot's header counts.
-_TABLES: Final = (
-    "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'r' "
-    "AND c.relpersistence = 'p' AND n.nspname NOT IN ('raftlog', 'information_schema') AND n.nspname NOT LIKE 'pg\\_%' "
-    "AND c.relname NOT IN ('raftlog_change', 'raftlog_changefeed') ORDER BY 1, 2"
-)
-_SCHEMAS: Final = (
-    "SELECT nspname FROM pg_namespace WHERE nspname NOT IN ('raftlog', 'information_schema') "
-    "AND nspname NOT LIKE 'pg\\_%' ORDER BY 1"
-)
-# Each extension follows those that it requires.
-_EXTENSIONS: Final = (
-    "SELECT e.extname, n.nspname, e.extrelocatable FROM pg_extension e JOIN pg_namespace n ON n.oid = e.extnamespace "
-    "WHERE n.nspname NOT LIKE 'pg\\_%' ORDER BY e.oid"
-)
-# Everything in the project's schemas, except extensions and parts of other objects.
-_OBJECTS: Final = f"""
-SELECT object.type, object.identity FROM pg_depend d, pg_identify_object(d.classid, d.objid, 0) AS object
-WHERE d.refclassid = 'pg_namespace'::regclass AND d.deptype = 'n' AND object.schema IN ({_SCHEMAS})
-    AND d.classid <> 'pg_extension'::regclass AND NOT EXISTS (
-        SELECT 1 FROM pg_depend part
-        WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i'))"""
-# The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
-_PLACEHOLDERS: Final = """DO $$ DECLARE name text; BEGIN
-    IF to_regnamespace('raftlog') IS NULL THEN CREATE SCHEMA raftlog; END IF;
-    IF to_regproc('raftlog.capture_row') IS NULL THEN
-        CREATE FUNCTION raftlog.capture_row(kind text, relation oid, before anyelement, after anyelement, path name[])
-        RETURNS boolean LANGUAGE sql AS 'SELECT true';
-    END IF;
-    CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
-    IF to_regprocedure('raftlog.pg_notify(text, text)') IS NULL THEN
-        CREATE FUNCTION raftlog.pg_notify(text, text) RETURNS void LANGUAGE sql
-        AS 'SELECT pg_catalog.pg_notify($1, $2)';
-    END IF;
-    FOREACH name IN ARRAY ARRAY['raftlog.no_op()', 'raftlog.capture_truncate()'] LOOP
-        IF to_regprocedure(name) IS NULL THEN
-            EXECUTE format('CREATE FUNCTION %s RETURNS trigger LANGUAGE plpgsql AS %L', name,
-                           'BEGIN RAISE ''this database was restored by raftlog: start its node first''; END');
-        END IF;
-    END LOOP;
-END $$"""
+_SQL: Final = load_sql(__name__, old_schema_prefix=OLD)
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -129,7 +81,8 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
     with _session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
         port_of(connections[alias]).begin_consistent(connection)
         started(_read_position(connection, alias))
-        snapshot, size = _value(connection, "SELECT pg_export_snapshot()"), _value(connection, _SIZE)
+        snapshot = _value(connection, "SELECT pg_export_snapshot()")
+        size = _value(connection, _SIZE)
         with path.open("ab") as file:
             arguments = (
                 *_DUMP,
@@ -144,7 +97,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
                 meanwhile=lambda: on_progress(min(path.stat().st_size, size), size),
             )
         rows = {}
-        for schema, name in connection.execute(_TABLES).fetchall():
+        for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
             count = _value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
             rows[extension_tables.counted_as(schema, name)] = count
         return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
@@ -231,8 +184,10 @@ def space_to_install(alias: str, size: Size) -> list[Need]:
 def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
     """Rewrite one table at a time. Like apply, this cancels the transactions that block it. Raises SnapshotError."""
     with _session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
-        before, tables = _value(connection, _SIZE), connection.execute(_STORED).fetchall()
-        done, total = 0, sum(size for _, size in tables)
+        before = _value(connection, _SIZE)
+        tables = connection.execute(_SQL["relation_sizes"]).fetchall()
+        done = 0
+        total = sum(size for _, size in tables)
         with port_of(connections[alias]).unblocking(connection):
             for name, size in tables:
                 _run(connection, f"VACUUM (FULL, ANALYZE) {name}", partial(on_progress, done, total))
@@ -270,8 +225,8 @@ def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], 
 
 def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
-    names = [name for (name,) in connection.execute(_SCHEMAS).fetchall()]
-    extensions = [row for row in connection.execute(_EXTENSIONS).fetchall() if row[1] in names]
+    names = [name for (name,) in connection.execute(_SQL["project_schemas"]).fetchall()]
+    extensions = [row for row in connection.execute(_SQL["extensions"]).fetchall() if row[1] in names]
     renamed = [f"{OLD}{number}" for number in range(len(names))]
     for name, other in zip(names, renamed, strict=True):
         connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {other}".encode())
@@ -279,7 +234,8 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     for name in sorted(kept):
         connection.execute(f"CREATE SCHEMA {quoted(name)}; GRANT USAGE ON SCHEMA {quoted(name)} TO PUBLIC".encode())
     for extension, schema, is_relocatable in extensions:
-        name, where = quoted(extension), f"SCHEMA {quoted(schema)}"
+        name = quoted(extension)
+        where = f"SCHEMA {quoted(schema)}"
         if not is_relocatable:  # dependent extensions are dropped too, and recreated later in this loop
             connection.execute(f"DROP EXTENSION IF EXISTS {name} CASCADE".encode())
         connection.execute(f"CREATE EXTENSION IF NOT EXISTS {name} {where}".encode())
@@ -296,18 +252,18 @@ def _restore(
 ) -> tuple[Position, list[str]]:
     """Begin a transaction, and load the snapshot in it. Returns its position, and the schemas with the old content."""
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
-    connection.execute(_PLACEHOLDERS)
+    connection.execute(_SQL["create_placeholders"])
     try:
         with connection.transaction():
             renamed = _rename_schemas(connection)
     except psycopg.errors.InsufficientPrivilege:
         renamed = []
-        for kind, name in connection.execute(_OBJECTS).fetchall():
+        for kind, name in connection.execute(_SQL["project_objects"]).fetchall():
             connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
     site_role = port_of(connections[alias]).site_role(connection)
     with load(connection, path, header.database_bytes, on_progress, site_role):
         # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
-        connection.execute(f"ANALYZE {_value(connection, _OWN_RELATIONS)}".encode())
+        connection.execute(f"ANALYZE {_value(connection, _SQL['relations_to_analyze'])}".encode())
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}: use another one")

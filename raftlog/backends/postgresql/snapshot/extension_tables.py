@@ -19,18 +19,9 @@ import psycopg
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.schema.table_schema import IS_READ_ONLY_EXTENSION
 from raftlog.backends.postgresql.snapshot.sql_dump import EXTENSION_ROWS, PREAMBLE, heading
+from raftlog.sql.files import load_sql
 
-# The extension, schema and name of each such table, and whether it is replicated.
-_TABLES: Final = f"""
-SELECT e.extname, n.nspname, c.relname, c.relpersistence = 'p' AND NOT {IS_READ_ONLY_EXTENSION}
-FROM pg_depend d JOIN pg_extension e ON e.oid = d.refobjid JOIN pg_class c ON c.oid = d.objid
-JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE d.classid = 'pg_class'::regclass AND d.deptype = 'e' AND c.relkind = 'r' ORDER BY 2, 3"""
-# Each extension follows those that it requires.
-_CREATE: Final = """
-SELECT concat(CASE WHEN nspname !~ '^pg_' THEN format('CREATE SCHEMA IF NOT EXISTS %I; ', nspname) END,
-    format('CREATE EXTENSION IF NOT EXISTS %I SCHEMA %I;', extname, nspname))
-FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace ORDER BY e.oid"""
+_SQL: Final = load_sql(__name__, is_read_only_extension=IS_READ_ONLY_EXTENSION)
 # The tables may have triggers already, and may refer to each other.
 _WITHOUT_TRIGGERS: Final = "SET session_replication_role = replica; SET raftlog.capture = off;\n"
 _WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\n"
@@ -38,7 +29,7 @@ _WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\
 
 def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str]:
     """Write the start of a dump. Returns the options that make pg_dump leave out the rows of these tables."""
-    rows = connection.execute(_TABLES.encode()).fetchall()
+    rows = connection.execute(_SQL["extension_tables"].encode()).fetchall()
     tables = {f"{quoted(schema)}.{quoted(table)}": is_replicated for _, schema, table, is_replicated in rows}
     replicated = [name for name, is_replicated in tables.items() if is_replicated]
     if replicated:
@@ -47,7 +38,7 @@ def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str
         )
         with gzip.GzipFile("", "wb", 1, file, mtime=0) as dump:
             dump.write(heading("extensions", "EXTENSION"))
-            dump.writelines(f"{sql}\n".encode() for (sql,) in connection.execute(_CREATE.encode()))
+            dump.writelines(f"{sql}\n".encode() for (sql,) in connection.execute(_SQL["create_extensions"].encode()))
             dump.write(_WITHOUT_TRIGGERS.encode())
             for name in replicated:
                 dump.write(heading(EXTENSION_ROWS, "TABLE") + f"DELETE FROM ONLY {name};\n".encode())
@@ -65,7 +56,7 @@ def drop_others(connection: psycopg.Connection[Any], counted: Collection[str]) -
 
     If a snapshot lacks such a table, no other host has its rows.
     """
-    tables = connection.execute(_TABLES.encode()).fetchall()
+    tables = connection.execute(_SQL["extension_tables"].encode()).fetchall()
     others = {
         extension for extension, *name, is_replicated in tables if is_replicated and counted_as(*name) not in counted
     }
@@ -76,7 +67,7 @@ def drop_others(connection: psycopg.Connection[Any], counted: Collection[str]) -
 
 def reset(connection: psycopg.Connection[Any]) -> None:
     """Recreate the extensions that have replicated tables, if the role may, so that the log can fill those again."""
-    statements = connection.execute(_CREATE.encode()).fetchall()
+    statements = connection.execute(_SQL["create_extensions"].encode()).fetchall()
     with suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
         if drop_others(connection, ()):
             connection.execute("".join(sql for (sql,) in statements).encode())

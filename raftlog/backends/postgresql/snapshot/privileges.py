@@ -15,38 +15,9 @@ from typing import Any, Final
 import psycopg
 from psycopg.errors import InsufficientPrivilege
 
-# Each query returns statements, for the objects that the node's role controls.
-_OWN_SCHEMAS: Final = """
-SELECT * FROM pg_namespace
-WHERE nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND pg_has_role(nspowner, 'USAGE')"""
-_GRANTEE: Final = "CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END"
-_OPEN_SCHEMAS: Final = f"""
-SELECT format('GRANT CREATE ON SCHEMA %I TO PUBLIC', nspname) FROM ({_OWN_SCHEMAS}) AS own
-WHERE NOT has_schema_privilege('public', oid, 'CREATE')"""
-_RESET_SCHEMAS: Final = f"""
-SELECT concat(
-    (SELECT string_agg(format('REVOKE ALL ON SCHEMA %I FROM %s CASCADE; ', nspname, {_GRANTEE}), '')
-     FROM aclexplode(nspacl)),
-    format('GRANT ALL ON SCHEMA %I TO %s; ', nspname, nspowner::regrole),
-    CASE nspname WHEN 'public' THEN 'GRANT USAGE ON SCHEMA public TO PUBLIC' END)
-FROM ({_OWN_SCHEMAS}) AS own"""
-# An entry for one schema only adds privileges. An entry for the database replaces the built-in ones.
-_RESET_DEFAULTS: Final = f"""
-SELECT concat(
-    (SELECT string_agg(format('%s REVOKE ALL ON %s FROM %s; ', command, objects, {_GRANTEE}), '')
-     FROM aclexplode(defaclacl)),
-    (SELECT string_agg(format('%s GRANT %s ON %s TO %s; ', command, privilege_type, objects, {_GRANTEE}), '')
-     FROM aclexplode(acldefault(built_in::"char", defaclrole)) WHERE defaclnamespace = 0))
-FROM pg_default_acl
-JOIN (VALUES ('r', 'r', 'TABLES'), ('S', 's', 'SEQUENCES'), ('f', 'f', 'FUNCTIONS'), ('T', 'T', 'TYPES'),
-             ('n', 'n', 'SCHEMAS'), ('L', 'L', 'LARGE OBJECTS')) AS kinds (kind, built_in, objects)
-    ON kind = defaclobjtype::text,
-concat('ALTER DEFAULT PRIVILEGES FOR ROLE ', defaclrole::regrole,
-       ' IN SCHEMA ' || nullif(defaclnamespace, 0)::regnamespace) AS command
-WHERE pg_has_role(defaclrole, 'USAGE')"""
-_PUBLIC_OWNER: Final = """
-SELECT 'ALTER SCHEMA public OWNER TO pg_database_owner' FROM pg_namespace
-WHERE nspname = 'public' AND pg_has_role(nspowner, 'USAGE') AND pg_has_role('pg_database_owner', 'USAGE')"""
+from raftlog.sql.files import load_sql
+
+_SQL: Final = load_sql(__name__)
 
 _SET_GRANTOR: Final = re.compile(rb"^(SET|RESET) SESSION AUTHORIZATION\b", re.MULTILINE)
 
@@ -54,23 +25,23 @@ _SET_GRANTOR: Final = re.compile(rb"^(SET|RESET) SESSION AUTHORIZATION\b", re.MU
 def prepare(connection: psycopg.Connection[Any]) -> None:
     """Call this before the dump is loaded."""
     reset_default_privileges(connection)
-    _run_each(connection, _PUBLIC_OWNER)
+    _run_each(connection, _SQL["reset_public_owner"])
     open_schemas(connection)
 
 
 def reset_default_privileges(connection: psycopg.Connection[Any]) -> None:
     """Undo ALTER DEFAULT PRIVILEGES, which would otherwise also apply to objects that are older than it."""
-    _run_each(connection, _RESET_DEFAULTS)
+    _run_each(connection, _SQL["reset_defaults"])
 
 
 def open_schemas(connection: psycopg.Connection[Any]) -> None:
     """Let any role become an owner, which needs CREATE on the object's schema. reset_schemas() must follow."""
-    _run_each(connection, _OPEN_SCHEMAS)
+    _run_each(connection, _SQL["open_schemas"])
 
 
 def reset_schemas(connection: psycopg.Connection[Any]) -> None:
     """Give each schema the privileges of a new one."""
-    _run_each(connection, _RESET_SCHEMAS)
+    _run_each(connection, _SQL["reset_schemas"])
 
 
 def restore_public_schema(connection: psycopg.Connection[Any], sql: bytes) -> None:

@@ -22,8 +22,8 @@ import psycopg
 from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA
 from raftlog.backends.postgresql.snapshot import privileges
-from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA
 from raftlog.snapshots.file import Progress
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import TokenKind, postgresql_tokens
 
 COPY_BYTES: Final = 256 << 10
@@ -34,15 +34,7 @@ EXTENSION_ROWS: Final = "rows of an extension"  # the name of those, which prece
 _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
 _COPY_END: Final = b" FROM stdin;\n"
 _SETTING: Final = re.compile(rb"SET (\w+) = .*;\n")
-_OWN_FUNCTIONS: Final = """
-SELECT format('%I.%I(%s)', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid))
-FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
-WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND p.prokind = 'f'
-    AND NOT EXISTS (SELECT 1 FROM unnest(p.proconfig) AS setting WHERE setting LIKE 'search\\_path=%')
-    AND NOT EXISTS (SELECT 1 FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"""
-_OWN_TABLES: Final = """
-SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND c.relkind = 'r'"""
+_SQL: Final = load_sql(__name__)
 
 
 def heading(name: str, kind: str) -> bytes:
@@ -74,9 +66,9 @@ def load(
             elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
                 # From PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path.
                 if functions is None and name != EXTENSION_ROWS.encode():
-                    functions = [function for (function,) in connection.execute(_OWN_FUNCTIONS)]
+                    functions = [function for (function,) in connection.execute(_SQL["functions_without_path"])]
                     _alter(connection, functions, "SET search_path FROM CURRENT")
-                    tables = [oid for (oid,) in connection.execute(_OWN_TABLES)]
+                    tables = [oid for (oid,) in connection.execute(_SQL["project_tables"])]
                     until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
                 with connection.cursor() as cursor, cursor.copy(sql) as copy:
                     for block in _rows(dump):
@@ -116,13 +108,17 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
 
 def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
     """Yield each object's type, name and SQL. After a COPY, the caller reads the rows."""
-    kind, name, unrestrict = PREAMBLE.encode(), b"", b""
+    kind = PREAMBLE.encode()
+    name = b""
+    unrestrict = b""
     lines: list[bytes] = []
     for line in dump:
         heading = _HEADING.match(line)
         if heading and not _is_in_quotes(sql := b"".join(lines)):  # a function's body may quote such a comment
             yield kind, name, sql
-            kind, name, lines = heading["type"], heading["name"], []
+            kind = heading["type"]
+            name = heading["name"]
+            lines = []
         elif kind == PREAMBLE.encode() and line.startswith(b"\\restrict "):  # a command for psql, as is its counterpart
             unrestrict = line.replace(b"\\", b"\\un", 1)
         elif kind == b"TABLE DATA" and line.endswith(_COPY_END):

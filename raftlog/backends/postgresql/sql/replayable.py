@@ -14,6 +14,7 @@ import psycopg
 from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED, Schema
+from raftlog.sql.files import load_sql
 from raftlog.sql.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
 from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
 
@@ -25,7 +26,9 @@ _NONDETERMINISTIC_WORDS: Final = frozenset(
     | {f"{size}SERIAL" for size in ("", "SMALL", "BIG")}
     | {"SERIAL2", "SERIAL4", "SERIAL8"}
 )
-_NONDETERMINISTIC_NAMES: Final = frozenset({"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid", "oid", "regclass", "regtype"})
+_NONDETERMINISTIC_NAMES: Final = frozenset(
+    {"ctid", "xmin", "xmax", "cmin", "cmax", "tableoid", "oid", "regclass", "regtype"}
+)
 _LABELS: Final = ("Name", "Alias", "Schema", "Type")  # of what is not an expression in a plan
 _MOMENTS: Final = ("now", "today", "tomorrow", "yesterday")
 # Functions that are only stable, because they depend on settings. Those are replicated with the statement.
@@ -34,17 +37,7 @@ _BY_SETTINGS: Final = [
     *("date", "time", "timetz", "timestamp", "timestamptz", "interval", "numeric", "varchar", "text", "bpchar"),
     *("date_part", "date_trunc", "extract", "timezone", "to_tsvector", *map(str.lower, AGGREGATES)),
 ]
-# Whether any of these names is a function that may be nondeterministic, or a domain with a default.
-_COMPUTING: Final = """
-SELECT 1 FROM pg_proc WHERE proname = ANY(%s) AND (pronamespace <> 'pg_catalog'::regnamespace
-    OR (provolatile <> 'i' OR prokind <> 'f') AND proname <> ALL(%s))
-UNION ALL SELECT 1 FROM pg_type WHERE typname = ANY(%s) AND typdefaultbin IS NOT NULL"""
-# The schema, the name and the fields of a _Relation. Parameters: arrays of the schemas and names of tables.
-_RELATIONS: Final = f"""
-SELECT n.nspname, c.relname, {IS_REPLICATED} AND NOT (c.relhassubclass OR c.relrowsecurity),
-    NOT EXISTS (SELECT FROM pg_constraint k WHERE k.confrelid = c.oid AND k.confdeltype NOT IN ('a', 'r'))
-FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-JOIN unnest(%s::text[], %s::text[]) AS given (schema, name) ON (n.nspname, c.relname) = (given.schema, given.name)"""
+_SQL: Final = load_sql(__name__, is_replicated=IS_REPLICATED)
 
 
 class _Relation(NamedTuple):
@@ -68,7 +61,7 @@ def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: d
     if len(plan) != 1 or not relations or computes(cursor, words, *expressions):
         return None
     schemas, names = (list(column) for column in zip(*relations, strict=True))
-    found = {(row[0], row[1]): _Relation(*row[2:]) for row in query(cursor, _RELATIONS, schemas, names)}
+    found = {(row[0], row[1]): _Relation(*row[2:]) for row in query(cursor, _SQL["relations"], schemas, names)}
     if not all(relation.is_plain for relation in found.values()):
         return None
     is_delete = words[0] == "DELETE"
@@ -86,7 +79,8 @@ def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: d
 
 def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
     """Return whether these statements or expressions may compute values that differ between hosts."""
-    calls, names = set(), set()
+    calls = set()
+    names = set()
     for words in texts:
         for position, token in enumerate(words.tokens):
             if token.kind == TokenKind.STRING and token.text.strip().lower().partition(" ")[0] in _MOMENTS:
@@ -97,7 +91,7 @@ def computes(cursor: psycopg.Cursor[Any], *texts: Words) -> bool:
                 calls.add(name_at(words, position))
         names |= _names(words)
     parameters = (list(calls), _BY_SETTINGS, list(names))
-    return bool(names & _NONDETERMINISTIC_NAMES or query(cursor, _COMPUTING, *parameters))
+    return bool(names & _NONDETERMINISTIC_NAMES or query(cursor, _SQL["nondeterministic_names"], *parameters))
 
 
 def _names(words: Words) -> set[str]:

@@ -16,6 +16,7 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.apply.transactions.table_schema import quoted
+from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_tokens
 
 _CALLS: Final = r"(?<![\w.])(?:pg_catalog\.)?(pg_notify)\s*\("
@@ -26,48 +27,14 @@ _EMPTY: Final = "raftlog.no_rows"
 # What precedes a statement in each language that is parsed.
 _STARTS: Final = {"sql": (";",), "plpgsql": (";", "BEGIN", "THEN", "ELSE", "LOOP"), "rule": (";", "(", "DO", "INSTEAD")}
 
-# Rewrites the dynamic SQL of a function.
-_REWRITTEN: Final = rf"""
-CREATE OR REPLACE FUNCTION raftlog.rewritten(command text) RETURNS text LANGUAGE plpgsql STRICT AS $body$
-DECLARE
-    parts text[] := regexp_match(command, $$^\s*NOTIFY\s+("(?:[^"]|"")+"|[^\s,;]+)\s*(?:,(.*[^\s;]))?[\s;]*$ $$, 'ix');
-BEGIN
-    IF parts IS NOT NULL THEN
-        RETURN format('SELECT raftlog.pg_notify(%L, %s)', (parse_ident(parts[1]))[1]::name, coalesce(parts[2], 'NULL'));
-    END IF;
-    RETURN regexp_replace(command, $${_CALLS}$$, $$raftlog.\1($$, 'gi');
-END $body$"""
-# The table that the rewritten actions of rules write no rows to.
-# A publication of all tables would refuse a DELETE from one without a replica identity.
-_EMPTY_TABLE: Final = f"""DO $$ BEGIN
-    CREATE TABLE IF NOT EXISTS raftlog.no_rows ();
-    IF (SELECT relreplident <> 'f' FROM pg_class WHERE oid = 'raftlog.no_rows'::regclass) THEN
-        ALTER TABLE raftlog.no_rows REPLICA IDENTITY FULL, ADD CHECK (false);
-        GRANT INSERT, DELETE ON raftlog.no_rows TO PUBLIC;
-    END IF;
-END $$"""
-STATEMENTS: Final = (_REWRITTEN, _EMPTY_TABLE)
+_SQL: Final = load_sql(__name__, call_pattern=_CALLS)
+STATEMENTS: Final = (_SQL["rewritten_function"], _SQL["no_rows_table"])
 
 # A rule's NOTIFY runs once, even for no rows, and has no result. So does this action. PostgreSQL adds the tables of the
 # rule's statement to it, which WHERE false leaves unread.
 _ACTION: Final = f"INSERT INTO {_EMPTY} SELECT WHERE false HAVING {_NOTIFY}({{}}, {{}})::text IS NULL"
 # An action of the same kind as the statement could replace its row count.
 _ACTION_ON_INSERT: Final = f"WITH raftlog_notify AS ({_ACTION}) DELETE FROM {_EMPTY} WHERE false"
-
-# The definitions that may call pg_notify() of a schema, each with its body if that is a string. The project's
-# objects have OIDs from 16384.
-_DEFINITIONS: Final = r"""
-WITH sought (call) AS (
-    SELECT ':utilityStmt \{NOTIFY|:funcid (' || string_agg(oid::text, '|') || ') ' FROM pg_proc
-    WHERE proname = 'pg_notify' AND pronamespace = to_regnamespace(%s))
-SELECT pg_get_functiondef(p.oid), CASE WHEN prosqlbody IS NULL THEN prosrc END, lanname::text
-FROM pg_proc p JOIN pg_language l ON l.oid = prolang, sought
-WHERE p.oid >= 16384 AND CASE WHEN lanname NOT IN ('c', 'internal') AND pg_has_role(proowner, 'USAGE')
-    THEN pronamespace <> to_regnamespace('raftlog') AND (prosrc ~* 'notify' OR prosqlbody::text ~ call)
-    END
-UNION ALL SELECT 'CREATE OR REPLACE' || substr(pg_get_ruledef(r.oid), length('CREATE') + 1), NULL, 'rule'
-FROM pg_rewrite r JOIN pg_class c ON c.oid = ev_class, sought
-WHERE r.oid >= 16384 AND relkind <> 'm' AND pg_has_role(relowner, 'USAGE') AND ev_action::text ~ call"""
 
 
 def _literal(text: str) -> str:
@@ -194,7 +161,9 @@ def restore_definitions(cursor: psycopg.Cursor[Any]) -> None:
 
 
 def _replace_definitions(cursor: psycopg.Cursor[Any], schema: str, change: Callable[[str, str], str]) -> None:
-    for definition, body, language in sorted(cursor.execute(_DEFINITIONS.encode(), (schema,)).fetchall(), key=str):
+    for definition, body, language in sorted(
+        cursor.execute(_SQL["definitions"].encode(), (schema,)).fetchall(), key=str
+    ):
         old = definition if body is None else body
         if (new := change(old, language)) != old:
             before, _, after = definition.rpartition(old)

@@ -15,8 +15,8 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import ExecStatus, TransactionStatus
 
-from raftlog.backends.postgresql import psycopg_internals
 from raftlog.apply.transactions.write_set import FORMAT, Abort, WriteSet, encode_write_set
+from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.primary.prepared import finish_prepared
 from raftlog.backends.postgresql.sessions.session import Session

@@ -1,0 +1,85 @@
+-- name: mispredicted_function
+-- Fails a statement whose result is not the predicted one (apply/pipeline.py).
+CREATE OR REPLACE FUNCTION raftlog.mispredicted()
+RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE EXCEPTION 'an entry may conflict, so raftlog applies this batch again, one statement at a time';
+END $$;
+
+-- name: commands_table
+-- See apply/queued_commands.py.
+CREATE TABLE IF NOT EXISTS raftlog_commands (
+    key bytea PRIMARY KEY,
+    entry_index bigint NOT NULL,
+    term bigint NOT NULL,
+    log_time bigint NOT NULL,
+    payload bytea NOT NULL
+);
+
+-- name: functions_digest
+-- A digest of the functions that exist, and the schema's comment.
+SELECT
+    encode(
+        sha256(textsend(string_agg(concat(proname, prosrc, proconfig), '' ORDER BY proname, prosrc))),
+        'hex'
+    ),
+    obj_description('raftlog'::regnamespace, 'pg_namespace')
+FROM pg_proc
+WHERE pronamespace = 'raftlog'::regnamespace;
+
+-- name: store_fragments_uncompressed
+-- Compressing fragments would take longer than applying them. ALTER TABLE waits for all readers, so it runs only once.
+DO $$ BEGIN
+    IF (SELECT attstorage FROM pg_attribute WHERE attrelid = 'raftlog_fragments'::regclass AND attname = 'data') <> 'e'
+    THEN
+        ALTER TABLE raftlog_fragments ALTER data SET STORAGE EXTERNAL;
+    END IF;
+END $$;
+
+-- name: grants
+-- Any role may run transactions through raftlog, and needs these. None lets it do more than its privileges allow.
+-- The other functions and tables are for the node, and for raftlog's SECURITY DEFINER functions.
+REVOKE ALL ON ALL FUNCTIONS IN SCHEMA raftlog FROM PUBLIC;
+GRANT USAGE ON SCHEMA raftlog TO PUBLIC;
+GRANT EXECUTE ON FUNCTION
+    raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
+    raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
+    raftlog.await_applied, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
+    raftlog.require_open, raftlog.admit, raftlog.probe
+TO PUBLIC;
+
+-- name: metadata_grant
+-- The other columns have the results of commands, which may be confidential.
+GRANT SELECT (tableoid, id, applied_index, cluster_id, versions, feature_version) ON raftlog_appliedindex TO PUBLIC;
+
+-- name: project_schema
+-- The schema that has raftlog's tables or, before they exist, the one that will have them.
+coalesce(
+    (
+        SELECT n.nspname
+        FROM pg_class c
+        JOIN pg_namespace n ON n.oid = c.relnamespace
+        WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r'
+        ORDER BY n.nspname LIKE 'raftlog\_%', c.oid
+        LIMIT 1
+    ),
+    current_schema(),
+    'public'
+)
+
+-- name: idle_timeout
+-- In seconds.
+extract(epoch FROM current_setting('idle_session_timeout')::interval)::float
+
+-- name: describe_session
+-- Returns the parts of a SessionInfo.
+SELECT
+    {{ project_schema }},
+    concat_ws(
+        ' ',
+        (SELECT oid FROM pg_database WHERE datname = current_database()),
+        extract(epoch FROM pg_postmaster_start_time())
+    ),
+    pg_backend_pid(),
+    {{ idle_timeout }};

@@ -1,0 +1,266 @@
+-- name: tables
+-- The OID, schema and name of each table, and PostgreSQLTable.is_opaque and is_view.
+SELECT
+    c.oid,
+    n.nspname,
+    c.relname,
+    c.relrowsecurity
+        OR EXISTS (
+            SELECT 1
+            FROM pg_trigger t
+            WHERE t.tgrelid = c.oid
+                AND NOT t.tgisinternal
+                AND t.tgname NOT LIKE 'raftlog\_%%'
+        )
+        OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid),
+    c.relkind = 'm'
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('r', 'm')
+
+-- name: table_by_name
+{{ tables }} AND n.nspname = %s AND c.relname = %s;
+
+-- name: table_by_oid
+{{ tables }} AND c.oid = %s;
+
+-- name: columns
+-- The columns of a table, as the fields of a _Column. Parameter: its OID.
+-- Nothing here depends on the session's search_path, so every host describes a table in the same way. Nothing locks
+-- the table, as pg_get_expr() would: a commit runs this after PREPARE, and would wait for its own transaction.
+SELECT
+    a.attname,
+    a.attnum,
+    concat_ws(' ', tn.nspname, t.typname, a.atttypmod),
+    a.attgenerated <> '',
+    a.attidentity = 'a',
+    a.attidentity <> ''
+        OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false),
+    description.*
+FROM pg_attribute a
+JOIN pg_type t ON t.oid = a.atttypid
+JOIN pg_namespace tn ON tn.oid = t.typnamespace
+LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum,
+LATERAL ({{ description }}) AS description
+WHERE a.attrelid = %s
+    AND a.attnum > 0
+    AND NOT a.attisdropped
+ORDER BY a.attnum;
+
+-- name: indexes
+-- The indexes of a table, as the fields of an _Index. Parameter: its OID.
+SELECT
+    i.indisprimary,
+    i.indisunique OR i.indisexclusion,
+    i.indpred IS NULL AND i.indexprs IS NULL AND NOT i.indisexclusion,
+    (i.indkey::int2[])[0:i.indnkeyatts - 1]::int[]
+FROM pg_index i
+WHERE i.indrelid = %s
+ORDER BY i.indexrelid;
+
+-- name: is_read_only_extension
+-- The condition that pg_class c is an extension's table that the role cannot write.
+-- It can therefore give that table neither triggers nor rows.
+(
+    NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
+    AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
+)
+
+-- name: is_unlogged
+-- The condition that pg_class c is one of the project's unlogged tables or sequences, which cannot be replicated.
+relpersistence = 'u'
+AND relkind IN ('r', 'p', 'S')
+AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
+
+-- name: is_of_project
+-- The condition that pg_class c in pg_namespace n is permanent, and belongs to the project.
+c.relpersistence = 'p'
+AND c.relname NOT IN ({{ own_table_names }})
+AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
+AND NOT {{ is_read_only_extension }}
+
+-- name: is_replicated
+-- The condition that it is a replicated table.
+c.relkind = 'r'
+AND {{ is_of_project }}
+
+-- name: has_rows
+-- The condition that it is a replicated table or a materialized view.
+c.relkind IN ('r', 'm')
+AND {{ is_of_project }}
+
+-- name: table_names
+-- The schema and name of each replicated table.
+SELECT n.nspname, c.relname
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE {{ is_replicated }};
+
+-- name: volatile_functions
+-- Functions that may write, including those of extensions.
+SELECT p.proname
+FROM pg_proc p
+JOIN pg_namespace n ON n.oid = p.pronamespace
+WHERE p.provolatile = 'v'
+    AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog');
+
+-- name: passes_on
+-- Pairs of a relation and another one that a statement on it may reach.
+SELECT inhparent, inhrelid
+FROM pg_inherits
+UNION ALL
+SELECT confrelid, conrelid
+FROM pg_constraint
+WHERE contype = 'f'
+    AND NOT (confdeltype IN ('a', 'r') AND confupdtype IN ('a', 'r'))
+UNION ALL
+SELECT ev_class, refobjid
+FROM pg_rewrite r
+JOIN pg_depend ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
+WHERE r.oid >= 16384
+
+-- name: triggered_relations
+-- Tables and views on which a write may run triggers or rules, also those of a table that the write is passed on to.
+WITH RECURSIVE passes_on (source, target) AS (
+    {{ passes_on }}
+),
+triggered (id) AS (
+    SELECT ev_class
+    FROM pg_rewrite
+    WHERE ev_type <> '1'
+    UNION
+    SELECT tgrelid
+    FROM pg_trigger
+    WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\_%'
+    UNION
+    SELECT source
+    FROM passes_on
+    JOIN triggered ON id = target
+)
+SELECT relname
+FROM pg_class
+WHERE oid IN (TABLE triggered);
+
+-- name: function_sources
+-- The name, source and language of each function that may leave something in a session.
+-- Extensions such as PostGIS have many functions with dynamic SQL, none of which is meant to change the session.
+-- A body in BEGIN ATOMIC is reduced to its calls, because printing it would lock its tables.
+SELECT
+    proname,
+    coalesce(
+        (
+            SELECT string_agg(called.proname || '()', ', ')
+            FROM regexp_matches(p.prosqlbody::text, ':funcid (\d+)', 'g') AS id
+            JOIN pg_proc called ON called.oid = id[1]::oid
+        ),
+        prosrc
+    ),
+    lanname
+FROM pg_proc p
+JOIN pg_language l ON l.oid = prolang
+WHERE p.oid >= 16384
+    AND pronamespace::regnamespace::text <> 'raftlog'
+    AND lanname NOT IN ('c', 'internal')
+    AND (
+        prosrc ~* 'set_config|advisory_lock'
+        OR NOT EXISTS (
+            SELECT FROM pg_depend
+            WHERE (classid, objid, deptype) = ('pg_proc'::regclass, p.oid, 'e')
+        )
+    );
+
+-- name: uses
+-- Pairs of a relation and a function or relation that it uses. pg_depend leaves out PostgreSQL's own functions.
+WITH parts (classid, objid, relation) AS (
+    SELECT tableoid, oid, tgrelid
+    FROM pg_trigger
+    UNION ALL
+    SELECT tableoid, oid, ev_class
+    FROM pg_rewrite
+    UNION ALL
+    SELECT tableoid, oid, adrelid
+    FROM pg_attrdef
+    UNION ALL
+    SELECT tableoid, oid, polrelid
+    FROM pg_policy
+)
+SELECT relname, proname
+FROM parts
+JOIN pg_depend USING (classid, objid)
+JOIN pg_class c ON c.oid = relation
+JOIN pg_proc p ON (refclassid, refobjid) = (p.tableoid, p.oid)
+UNION
+SELECT a.relname, b.relname
+FROM ({{ passes_on }}) AS passes_on (source, target)
+JOIN pg_class a ON a.oid = source
+JOIN pg_class b ON b.oid = target;
+
+-- name: referring_tables
+-- The tables whose foreign keys refer to a table. Parameter: its OID.
+SELECT n.nspname, c.relname
+FROM pg_constraint k
+JOIN pg_class c ON c.oid = k.conrelid
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE k.contype = 'f' AND k.confrelid = %s;
+
+-- name: referenced_tables
+-- The tables to which a table's foreign keys refer. Parameter: its OID.
+SELECT n.nspname, c.relname
+FROM pg_constraint k
+JOIN pg_class c ON c.oid = k.confrelid
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE k.contype = 'f' AND k.conrelid = %s;
+
+-- name: names_that_need_primary
+-- The relations, and the functions with "()" after their names, whose results depend on the server or that may write.
+-- A view counts if it uses any of the others, or another view. The project's objects have OIDs from 16384.
+WITH calls AS (
+    SELECT oid, proname
+    FROM pg_proc p
+    WHERE proname <> 'set_config'
+        AND (
+            -- Volatile, and callable from SQL: 2281 is the type `internal`.
+            provolatile = 'v' AND prorettype <> 2281
+            OR proname IN ('now', 'statement_timestamp', 'transaction_timestamp', 'age', 'pg_backend_pid')
+            OR proname ~ '^(txid_|pg_current_(xact|snap))'
+            -- The project's own stable functions may call any of those.
+            OR provolatile = 's'
+                AND oid >= 16384
+                AND pronamespace::regnamespace::text <> 'raftlog'
+                AND NOT EXISTS (
+                    SELECT FROM pg_depend
+                    WHERE (classid, objid, deptype) = ('pg_proc'::regclass, p.oid, 'e')
+                )
+        )
+)
+SELECT proname || '()'
+FROM calls
+UNION ALL
+SELECT relname
+FROM pg_class
+WHERE relkind = 'S'
+UNION ALL
+SELECT unnest('{pg_locks,pg_stat_activity,pg_sequences,pg_prepared_xacts}'::text[])
+UNION ALL
+SELECT relname
+FROM pg_rewrite r
+JOIN pg_class c ON c.oid = ev_class
+WHERE c.oid >= 16384
+    AND relkind = 'v'
+    AND (
+        ev_action::text ~ 'SQLVALUEFUNCTION|:hasForUpdate true'
+        OR EXISTS (
+            SELECT FROM regexp_matches(ev_action::text, ':(funcid|relid) (\d+)', 'g') AS used
+            WHERE used[2]::oid <> c.oid
+                AND used[2]::oid = ANY (
+                    ARRAY(
+                        SELECT oid
+                        FROM calls
+                        UNION ALL
+                        SELECT oid
+                        FROM pg_class
+                        WHERE relkind IN ('v', 'S')
+                    )
+                )
+        )
+    );
