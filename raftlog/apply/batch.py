@@ -15,7 +15,8 @@ from raftlog.apply.metadata.applied import Applied, write_applied
 from raftlog.apply.metadata.changes import EntryChanges, FeedWriter, Group
 from raftlog.apply.metadata.running_hash import Link
 from raftlog.apply.metadata.sessions import Result, Sessions
-from raftlog.apply.port import BackendPort, Mode, RetryBatch
+from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.port import BackendPort
 from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.exceptions import ApplyStopped
 from raftlog.raft.consensus.entries import (

@@ -16,7 +16,8 @@ from raftlog.apply.batch import SHORT, Entry
 from raftlog.apply.failures import is_infrastructure
 from raftlog.apply.metadata.applied import Applied, read_applied
 from raftlog.apply.metadata.tables import has_tables
-from raftlog.apply.port import Mode, RetryBatch, TransactionPort, port_of
+from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.port import TransactionPort, port_of
 from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions import DatabaseReplaced, InvalidEntry, MalformedEntry, UnknownEntry

@@ -9,54 +9,45 @@ This module has no models, because backends are imported before Django's apps ar
 from __future__ import annotations
 
 import contextlib
-import enum
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.apply.metadata.changes import Group
+from raftlog.apply.modes import Mode
+from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.apply.transactions.write_set import CommandResult, UpkeepStatement, WriteSet
 
-if TYPE_CHECKING:
-    from raftlog.apply.transactions.applier import BaseApplier
 
+class LocalTransaction(Protocol):
+    """What a port needs from its connection's BaseTransaction."""
 
-class Mode(enum.Enum):
-    """How the entries of one transaction are run."""
+    @property
+    def applier(self) -> BaseApplier: ...
 
-    TOGETHER = "together"  # without savepoints
-    GUARDED = "guarded"  # each in a savepoint
-    ALONE = "alone"  # a single entry, because the commit decides its result
-
-
-class RetryBatch(Exception):
-    """Raised inside an apply transaction to roll it back and retry its entries in `mode`.
-
-    For Mode.ALONE the earlier entries are committed instead, so the entry that raises it must not have changed
-    anything. The same holds for Mode.TOGETHER, which only asks for another transaction.
-    """
-
-    def __init__(self, mode: Mode) -> None:
-        self.mode = mode
-        super().__init__(mode)
+    def internal(self) -> AbstractContextManager[None]: ...
 
 
 class TransactionPort:
     """Applies transactions to one connection, and captures the changes of commands. See BackendPort.apply_port().
 
     A command's changes are not proposed, but certification, fingerprints and the change feed still need them.
-    Called by the connection's thread, inside an apply transaction. `transaction` is the connection's BaseTransaction.
+    Called by the connection's thread, inside an apply transaction.
     """
 
     # Whether a command's entry only queues it, for the primary to run (rule: queued commands).
     queues_commands = False
 
-    def __init__(self, transaction: Any) -> None:
+    def __init__(self, transaction: LocalTransaction) -> None:
         self._transaction = transaction
         self.applier: BaseApplier = transaction.applier
+
+    def leave(self) -> None:
+        """Return the connection to the application, at the end of BackendPort.applying()."""
+        raise NotImplementedError
 
     def waits_for(self) -> str:
         """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
@@ -92,7 +83,7 @@ class TransactionPort:
         """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
 
     def foreign_keys_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
-        """Configure foreign key enforcement around the transaction of an entry that is applied alone."""
+        """Configure foreign key enforcement around the transaction of a single entry."""
         return contextlib.nullcontext()
 
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
@@ -169,7 +160,7 @@ class BackendPort:
         """Return False if the database has rolled back by itself, as after RAISE(ROLLBACK) in a trigger on SQLite."""
         return True
 
-    def applying(self) -> AbstractContextManager[Any]:
+    def applying(self) -> AbstractContextManager[TransactionPort]:
         """Within this context the connection applies the log, so its writes are committed locally."""
         raise NotImplementedError
 

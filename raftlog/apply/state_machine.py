@@ -35,7 +35,8 @@ from raftlog.apply.metadata.changes import FeedWriter
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.metadata.tables import ensure_tables, read_diverged, write_diverged
-from raftlog.apply.port import Mode, RetryBatch, port_of
+from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.conf import load_settings
 from raftlog.exceptions import (

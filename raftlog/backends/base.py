@@ -5,15 +5,14 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from functools import cache
-from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
 from raftlog.apply.applying import is_applying
-from raftlog.apply.port import BackendPort
+from raftlog.apply.port import BackendPort, TransactionPort
 from raftlog.backends.derived import combined
-from raftlog.backends.transaction import State
+from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
 from raftlog.conf.aliases import is_second_alias
@@ -24,8 +23,6 @@ from raftlog.utils import forks, staleness
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
 
-    apply_port_class: Any  # the vendor's ApplyPort
-
     def __init_subclass__(cls) -> None:
         """Keep raftlog's overrides under those of a backend that derives from this one (derived.py)."""
         super().__init_subclass__()
@@ -35,9 +32,9 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
                     setattr(cls, name, combined(getattr(cls, name), getattr(base, name)))
 
     @property
-    def local_transaction(self) -> Any:
-        """The BaseTransaction of the open raw connection. On PostgreSQL, that is the interceptor itself."""
-        return self.connection.interceptor
+    def local_transaction(self) -> BaseTransaction:
+        """The transaction of the open raw connection."""
+        raise NotImplementedError
 
     def connect(self) -> None:
         forks.notice()
@@ -83,7 +80,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         super().close()
 
     @contextlib.contextmanager
-    def applying(self) -> Iterator[Any]:
+    def applying(self) -> Iterator[TransactionPort]:
         port = self.open_apply_port()
         try:
             yield port
@@ -91,13 +88,12 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
             with self.wrap_database_errors:
                 port.leave()
 
-    def apply_port(self) -> Any:
+    def apply_port(self) -> TransactionPort:
         return self.open_apply_port()
 
-    def open_apply_port(self) -> Any:
-        """Create an apply port on this connection, for applying() and apply_port()."""
-        self.ensure_connection()
-        return self.apply_port_class(self.local_transaction)
+    def open_apply_port(self) -> TransactionPort:
+        """Connect if necessary, and create an apply port on this connection, for applying() and apply_port()."""
+        raise NotImplementedError
 
 
 @cache

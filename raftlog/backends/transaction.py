@@ -8,9 +8,9 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import Any
 
 from raftlog.apply.transactions import fragments
+from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.write_set import FORMAT, Upkeep, WriteSet, encode_write_set
 from raftlog.client import effects, freshness
@@ -42,7 +42,7 @@ class State(enum.Enum):
 class BaseTransaction(ABC):
     """The open transaction of one raw connection, which belongs to that connection's thread."""
 
-    applier: Any
+    applier: BaseApplier
 
     def __init__(self, log: TransactionLog, *, max_bytes: int) -> None:
         self.log = log

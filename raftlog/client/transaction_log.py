@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult
@@ -25,7 +25,9 @@ class TransactionLog(Protocol):
     timeout: float
     node_id: str  # this host's
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: Any, lock: HeldWriteLock | None) -> ApplyResult:
+    def commit(
+        self, write_set: WriteSet, body: bytes, applier: BaseApplier | None, lock: HeldWriteLock | None
+    ) -> ApplyResult:
         """Propose an entry and return its apply result once this host's database has applied it.
 
         With the flag NEEDS_ONLY_PRIMARY, it may return a ResultOnPrimary before that.
@@ -108,7 +110,10 @@ class InlineLog:
     def __init__(self) -> None:
         self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: BaseApplier, lock: HeldWriteLock | None) -> ApplyResult:
+    def commit(
+        self, write_set: WriteSet, body: bytes, applier: BaseApplier | None, lock: HeldWriteLock | None
+    ) -> ApplyResult:
+        assert applier is not None
         index = applier.applied_index + 1
         apply_result = applier.apply_alone(index, body)
         for observer in self.observers:

@@ -15,7 +15,7 @@ from raftlog.apply.dispatch import CommandRun
 from raftlog.apply.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
 from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.metadata.tables import IdempotencyKey, require_table
-from raftlog.apply.port import Mode, RetryBatch
+from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.certify import Unexplained
 from raftlog.commands import codec, idempotency
 from raftlog.commands.codec import CommandBody

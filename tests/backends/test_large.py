@@ -317,7 +317,8 @@ def test_an_origin_that_dies_between_any_two_fragments_leaves_no_rows(cluster, m
 def test_a_host_that_dies_at_any_step_of_a_large_transaction_applies_it_whole_afterwards(cluster, monkeypatch):
     import_things(cluster)
     cluster.other.catch_up(len(cluster.entries) - 1)
-    entry_class, name = applier_of(cluster.other).entry_class, "_bound_memory" if cluster.is_sqlite else "_step"
+    entry_class = type(applier_of(cluster.other).new_entry(0, decode_write_set(cluster.entries[-1])))
+    name = "_bound_memory" if cluster.is_sqlite else "_step"
     method = getattr(entry_class, name)
 
     def dying(*arguments):

@@ -9,23 +9,23 @@ An applier has no lock, and is used only by its connection's thread.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata.changes import Group
-from raftlog.apply.port import Mode, RetryBatch
+from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.transactions.altered import Rows
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fragments import FRAGMENT_TABLE, FragmentStore
 from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable
-from raftlog.apply.transactions.versions import BaseVersions
+from raftlog.apply.transactions.versions import BaseVersions, Recent
 from raftlog.apply.transactions.well_formed import check_values, check_write_set
 from raftlog.apply.transactions.write_set import (
     FAST_PATH,
-    FORMAT,
     HAS_REPLAYS,
-    Captured,
     UpkeepStatement,
     WriteSet,
     decode_write_set,
@@ -44,18 +44,27 @@ _UNEXPECTED: Final = (
 )
 
 
+class TableSchemas(Protocol):
+    """A connection's cache of the schemas of its tables."""
+
+    def find(self, name: str, /) -> TableSchema | None: ...
+
+    def forget(self) -> None: ...
+
+
 class BaseApplier(ABC):
     """Applies transaction and schema entries through one connection. Each backend has a subclass."""
 
-    entry_class: Callable[[Any, int, WriteSet], Any]  # see TransactionEntry
-
-    def __init__(self, cursor: Any, schema: Any, rows: Any, versions: BaseVersions, **reading: Any) -> None:
-        self.cursor, self.connection = cursor, cursor.connection
-        self.schema, self.rows, self.versions = schema, rows, versions
+    def __init__(self, cursor: Any, schema: TableSchemas, rows: Rows, versions: BaseVersions, **reading: Any) -> None:
+        self.cursor = cursor  # the driver's
+        self.connection = cursor.connection
+        self.schema = schema
+        self.rows = rows
+        self.versions = versions
         self.fragments = FragmentStore(cursor, versions.own, versions.placeholder, **reading)
         self.log_time = 0  # that of the entry, if a node applies it. The backend's port sets it
         # These describe the last entry (see the methods of TransactionPort). apply() sets them.
-        # record_captured() also sets `effects`, and the backend's port clears it.
+        # On SQLite, a command also sets `effects`. The backend's port clears it.
         self.effects: tuple[bytes, list[Group]] = b"", []
         # Why it was rejected, unless an entry since its base explains that. This database, or the one where the
         # transaction ran, then doesn't match the log.
@@ -105,20 +114,19 @@ class BaseApplier(ABC):
         self.unexplained = None if is_certain else Unexplained("", None, str(error), is_refusal=True)
         return ApplyResult(ApplyStatus.REFUSED, f"DatabaseError: {error}")
 
-    def _run(self, entry: Any, write_set: WriteSet) -> ApplyResult:
+    def _run(self, entry: BaseEntry, write_set: WriteSet) -> ApplyResult:
         """An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries)."""
         try:
-            apply_result: ApplyResult = entry.run()
+            return entry.run()
         except _UNEXPECTED as error:
             check_values(write_set, self.versions.vendor, self.schema.find)
             raise InvalidEntry(
                 f"this version of raftlog fails on a transaction with {error!r}. Report this as a bug, and install a "
                 "version that can apply it"
             ) from error
-        return apply_result
 
     def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
-        entry = self.entry_class(self, index, write_set)
+        entry = self.new_entry(index, write_set)
         saved = None if mode is Mode.TOGETHER else self.versions.savepoint()
         if saved:
             self.cursor.execute("SAVEPOINT raftlog_entry")
@@ -147,25 +155,12 @@ class BaseApplier(ABC):
             self.cursor.execute("RELEASE raftlog_entry")
         return apply_result
 
-    def _roll_back(self, saved: Any) -> None:
+    def _roll_back(self, saved: Recent | None) -> None:
         """Undo the entry. Without a savepoint, the whole batch has to be applied again."""
         if not saved:
             raise RetryBatch(Mode.GUARDED)
         self.undo()
         self.versions.restore(saved)
-
-    def record_captured(
-        self, index: int, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
-    ) -> None:
-        """Update versions and fingerprints for the rows that a command has changed through this connection."""
-        self.versions.open()
-        entry = self.entry_class(self, index, WriteSet(FORMAT, 0, 0, [], [], [], []))
-        has_statements = entry.captured(changes, table_schemas)
-        entry.record()
-        if has_statements:
-            self.prepare()
-            entry.record_schema({})
-        self.effects = entry.finish()
 
     def apply_alone(self, index: int, body: bytes | WriteSet) -> ApplyResult:
         """Apply an entry without a node, in a transaction of its own."""
@@ -181,6 +176,10 @@ class BaseApplier(ABC):
         return apply_result
 
     @abstractmethod
+    def new_entry(self, index: int, write_set: WriteSet) -> BaseEntry:
+        """Return the object that applies one entry."""
+
+    @abstractmethod
     def prepare(self) -> None:
         """Bring the connection's settings and `schema` up to date before an entry."""
 
@@ -194,4 +193,4 @@ class BaseApplier(ABC):
 
     @abstractmethod
     def transaction_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
-        """Open a transaction for this entry alone."""
+        """Open a transaction for only this entry."""

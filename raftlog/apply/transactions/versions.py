@@ -31,13 +31,12 @@ GENERATION: Final = 65_536
 # The metadata row holds this many row versions (about 1 KB) before they move to the checkpoint. A table counts as ten.
 MAX_RECENT: Final = 120
 
-_CHECKPOINT: Final = (
+# The checkpoint of the table versions. On SQLite, that of the row versions is the table raftlog_rows.
+_TABLE_VERSIONS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, schema_changed bigint "
     "NOT NULL, all_rows bigint NOT NULL, fingerprint {bytes} NOT NULL, key_term bigint NOT NULL, other_keys bigint "
     "NOT NULL, unhashed bigint NOT NULL, stored bigint NOT NULL, generation bigint NOT NULL, generation_rows bigint "
-    "NOT NULL){options}",
-    "CREATE TABLE IF NOT EXISTS raftlog_rows (name text NOT NULL, id bigint NOT NULL, changed bigint NOT NULL, "
-    "PRIMARY KEY (name, id)){options}",
+    "NOT NULL){options}"
 )
 
 
@@ -105,6 +104,7 @@ class BaseVersions(ABC):
     placeholder: str
     own: str  # the prefix for the names of raftlog's tables
     current_row = ""  # applied.CURRENT_ROW, where the database needs it
+    row_tables: tuple[str, ...] = ()  # the statements that create the checkpoint of row versions, if rows have any
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
@@ -121,12 +121,12 @@ class BaseVersions(ABC):
 
     def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
         """Create any missing tables. If they are new, `fingerprints` is called for the rows that already exist."""
-        for statement in (*ROW, *_CHECKPOINT):
+        for statement in (*ROW, _TABLE_VERSIONS, *self.row_tables):
             self._cursor.execute(statement.format(**dialect_of(self.vendor)))
         sql = f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
         if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
             found = [(name, *TableVersions(0, 0, 0, of)) for name, of in fingerprints().items() if of != EMPTY]
-            self._store("raftlog_tables", found)
+            self._store_tables(found)
 
     # Queries
 
@@ -164,7 +164,7 @@ class BaseVersions(ABC):
         for ids in unpacked(keys) if newer or is_stored else ():
             newest = max([newest, *(rows[each] for rows in newer for each in rows.keys() & ids)])
             if ids and is_stored:
-                newest = max(newest, self._stored_row(name, sorted(ids)) or 0)
+                newest = max(newest, self._stored_row(name, sorted(ids)))
         return newest
 
     # Changes
@@ -235,11 +235,8 @@ class BaseVersions(ABC):
         """End the transaction at entry `index`. Writes any due checkpoint, and returns the versions for the row."""
         recent, due = self.open(), self._due
         if due.tables:
-            self._store("raftlog_tables", [(name, *versions) for name, versions in due.tables.items()])
-            self._store("raftlog_rows", sorted((name, *row) for name, rows in due.rows.items() for row in rows.items()))
-            prune = f"DELETE FROM {self.own}raftlog_rows WHERE name = {self.placeholder} AND changed <= "
-            for name, floor in self._pruned.items():
-                self._write(prune + self.placeholder, (name, floor))
+            self._store_tables([(name, *versions) for name, versions in due.tables.items()])
+            self._store_rows(due.rows, self._pruned)
         self.forget()
         recent.applied = index
         recent.tables, recent.rows = dict(sorted(recent.tables.items())), dict(sorted(recent.rows.items()))
@@ -257,9 +254,6 @@ class BaseVersions(ABC):
     def _metadata(self, column: str) -> Any:
         return self._rows(f"SELECT {column} FROM {{}}raftlog_appliedindex {self.current_row}")[0][0]
 
-    def _write(self, sql: str, parameters: Sequence[object]) -> None:
-        self._cursor.execute(sql, parameters)
-
     def _stored_table(self, name: str) -> TableVersions:
         rows = self._rows(f"SELECT * FROM {{}}raftlog_tables WHERE name = {self.placeholder}", name)
         return TableVersions._make(rows[0][1:]) if rows else NO_VERSIONS
@@ -268,12 +262,17 @@ class BaseVersions(ABC):
         return {name: TableVersions._make(found) for name, *found in self._rows("SELECT * FROM {}raftlog_tables")}
 
     @abstractmethod
-    def _stored_row(self, name: str, ids: Sequence[int]) -> Any:
-        """Return the highest version that the checkpoint has for any of these rows."""
+    def _store_tables(self, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Insert or replace rows of raftlog_tables."""
 
-    @abstractmethod
-    def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
-        """Insert or replace rows in a checkpoint table."""
+    # Only an engine that certifies transactions gives rows versions, and overrides these.
+
+    def _stored_row(self, name: str, ids: Sequence[int]) -> int:
+        """Return the highest version that the checkpoint has for any of these rows, or 0."""
+        return 0
+
+    def _store_rows(self, versions: Mapping[str, Mapping[int, int]], pruned: Mapping[str, int]) -> None:  # noqa: B027
+        """Add row versions to the checkpoint, and delete those of each table in `pruned` up to its entry."""
 
 
 class WrittenValues:

@@ -43,7 +43,6 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     features_class = overrides.DatabaseFeatures
     introspection_class = overrides.DatabaseIntrospection
     ops_class = overrides.DatabaseOperations
-    apply_port_class = ApplyPort
     # Whether to create a missing database file, which only the node does. open_apply_port() sets it permanently.
     _makes_file = False
     _aborted_in = ""  # the last savepoint that could not be rolled back to
@@ -154,8 +153,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def open_apply_port(self) -> ApplyPort:
         self._makes_file = True
-        port: ApplyPort = super().open_apply_port()
-        return port
+        self.ensure_connection()
+        return ApplyPort(self.local_transaction)
 
     def batch_guard(self) -> DeferredKeyGuard:
         return DeferredKeyGuard(self)

@@ -42,7 +42,9 @@ def replicated(vendor, directory):
 
 
 def rows(other):
-    tables = (*TABLES, "raftlog_tables", "raftlog_rows")
+    tables = [*TABLES, "raftlog_tables"]
+    if connection.vendor == "sqlite":  # only there do rows have versions
+        tables.append("raftlog_rows")
     return {table: sorted(other.execute(f"SELECT * FROM {table}").fetchall()) for table in tables}
 
 

@@ -10,7 +10,7 @@ from django.db import connection
 from raftlog.apply.metadata import running_hash
 from raftlog.apply.metadata.applied import read_applied
 from raftlog.apply.metadata.running_hash import History, Link, decode_differences, extend, first_difference
-from raftlog.apply.port import Mode
+from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import (
     FORMAT,

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from django.db import connection
 
-from raftlog.apply.port import Mode
+from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.write_set import (
     CHANGES_PRIMARY,
     FORMAT,

@@ -10,7 +10,7 @@ import pytest
 from django.db import models, transaction
 from django.test.utils import isolate_apps
 
-from raftlog.apply.port import Mode, RetryBatch
+from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions import step_builder
 from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.apply.transactions.write_set import decode_write_set

@@ -12,7 +12,8 @@ from typing import Any
 
 import psycopg
 
-from raftlog.apply.port import Mode, RetryBatch, TransactionPort
+from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.port import TransactionPort
 from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.write_set import CommandResult, Notifications, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply import queued_commands

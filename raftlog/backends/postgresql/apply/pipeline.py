@@ -21,7 +21,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
 from raftlog.apply.failures import is_refusal
-from raftlog.apply.port import Mode, RetryBatch
+from raftlog.apply.modes import Mode, RetryBatch
 
 MAX_MESSAGE: Final = 1 << 20  # characters, beyond which the deferred statements are sent
 MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server

@@ -29,7 +29,8 @@ def marks_of_query(session: Session, info: StatementInfo, lease: Lease) -> int:
     if marks_by_name is None:
         if len(_schemas) >= MAX_SCHEMAS:
             _schemas.clear()
-        marks_by_name = _schemas[lease.schema_version] = _load(session)
+        marks_by_name = _load(session)
+        _schemas[lease.schema_version] = marks_by_name
     return marks_by_name.get(_EVERY_QUERY) or marks_of_names(info.words, marks_by_name)
 
 

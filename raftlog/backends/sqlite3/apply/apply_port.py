@@ -14,7 +14,8 @@ from typing import Any, Final
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
-from raftlog.apply.port import Mode, RetryBatch, TransactionPort
+from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.port import TransactionPort
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import WriteSet, decode_write_set

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.transactions.certify import (
@@ -22,9 +22,11 @@ from raftlog.apply.transactions.certify import (
     check_keys_in_order,
     check_unchanged_since,
 )
+from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fingerprint import Remainder, row_number
+from raftlog.apply.transactions.fragments import FragmentStore
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, NO_VERSIONS, BaseVersions
+from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, NO_VERSIONS
 from raftlog.apply.transactions.write_set import (
     DELETE,
     FAST_PATH,
@@ -51,6 +53,8 @@ from raftlog.backends.sqlite3.apply.entry_changes import EntryChanges
 from raftlog.backends.sqlite3.apply.project_triggers import ProjectTriggers
 from raftlog.backends.sqlite3.apply.references import References, related_tables
 from raftlog.backends.sqlite3.apply.statistics import write_statistics
+from raftlog.backends.sqlite3.apply.table_rows import TableRows
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.capture.proof import run_with_proof
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
@@ -73,17 +77,28 @@ _STEPS: Final[dict[type, str]] = {
 }
 
 
-class TransactionEntry:
+class Applier(Protocol):
+    """What an entry needs from its TransactionApplier."""
+
+    cursor: sqlite3.Cursor
+    schema: Schema
+    rows: TableRows
+    versions: Versions
+    fragments: FragmentStore
+    log_time: int
+
+
+class TransactionEntry(BaseEntry):
     """One entry that a TransactionApplier is applying. Only its own methods change its attributes."""
 
-    def __init__(self, applier: Any, index: int, write_set: WriteSet) -> None:
+    def __init__(self, applier: Applier, index: int, write_set: WriteSet) -> None:
         self.applier = applier
         self.index = index
         self.write_set = write_set
         self.is_schema = write_set.is_schema
-        self.schema: Schema = applier.schema
-        self.versions: BaseVersions = applier.versions
-        self.cursor: sqlite3.Cursor = applier.cursor
+        self.schema = applier.schema
+        self.versions = applier.versions
+        self.cursor = applier.cursor
         self.changes = EntryChanges(index, write_set, self.versions)
         self.references = References(self.cursor, self.schema)
         self.checks_references = not write_set.foreign_keys_off

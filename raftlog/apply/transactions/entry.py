@@ -1,0 +1,32 @@
+"""The interface through which BaseApplier applies one transaction or schema change on either database."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any
+
+from raftlog.apply.metadata.changes import Group
+from raftlog.apply.transactions.certify import ApplyResult, Unexplained
+
+
+class BaseEntry(ABC):
+    """One entry while it is applied. After run(), the applier calls finish() and other_rows(), or unexplained()."""
+
+    # Whether run() has found that the log allows the entry. Before that, it has changed no rows.
+    is_certified: bool
+
+    @abstractmethod
+    def run(self) -> ApplyResult:
+        """Certify the entry and apply its steps. Raises Refused, InvalidEntry, RetryBatch, or the driver's errors."""
+
+    @abstractmethod
+    def finish(self) -> tuple[bytes, list[Group]]:
+        """End the entry's versions. Returns its running_hash.encode_differences(), and its changes for the feed."""
+
+    @abstractmethod
+    def other_rows(self) -> Unexplained | None:
+        """Describe the altered tables whose rows could not be made equal to those of the origin, if there are any."""
+
+    @abstractmethod
+    def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
+        """Describe why run() was refused, unless an earlier entry explains that. `row` is that of Refused."""
