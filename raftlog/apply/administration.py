@@ -78,7 +78,7 @@ class Administration(ABC):
 
     @abstractmethod
     def drop_own_objects(self, statements: Sequence[str]) -> None:
-        """In one transaction on this host alone, drop raftlog's functions and triggers, and run `statements`."""
+        """In one transaction on only this host, drop raftlog's functions and triggers, and run `statements`."""
 
     # Replacing a database. Both methods return a line for each step, and also raise OSError and SnapshotError.
 

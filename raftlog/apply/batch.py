@@ -48,7 +48,7 @@ class Entry(msgspec.Struct, frozen=True):
     payload: bytes
 
 
-class Run:
+class BatchEffects:
     """The effects of one transaction, kept until it commits. A Dispatcher fills it in; a rollback discards it."""
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode) -> None:
@@ -58,18 +58,18 @@ class Run:
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
         self.before = applied  # the log position when the transaction began
-        # The log position after the entries so far. Changes: passed(), the Dispatcher.
+        # The log position after the entries so far. Changes: advance(), the Dispatcher.
         self.applied = applied
         self.outcomes: list[Outcome] = []  # one per client entry, in log order
         # The commands that were run.
         self.commands: list[CommandCall] = []
         # The project's on_commit hooks.
         self.hooks: list[Callable[[], Any]] = []
-        # Index of an entry that runs statements, which is always alone in its transaction. 0: there is none.
+        # Index of an entry that runs statements, which always has a transaction of its own. 0: there is none.
         self.statement_index = 0
         # Why the next entry is not part of this transaction, or None if the whole batch is.
         self.cut: RetryBatch | ApplyStopped | None = None
-        # The running hash after the entries so far, and what each of them did to it. Changes: fold(), passed().
+        # The running hash after the entries so far, and what each of them did to it. Changes: extend_hash(), advance().
         self.running_hash = applied.fingerprint
         self.links: list[Link] = []
         # The changes of the entries, for the change feed. Changes: changed(), feed_begins().
@@ -95,13 +95,13 @@ class Run:
         command = self.commands[-1].command if header.kind == COMMAND else ""
         self.changes.append(EntryChanges(entry.index, header.session, command, groups))
 
-    def fold(self, entry: Entry, result: Result, differences: bytes) -> None:
+    def extend_hash(self, entry: Entry, result: Result, differences: bytes) -> None:
         """Extend the running hash by `entry`."""
         essence = running_hash.essence(entry.payload[0], result.status, result.result)
         self.running_hash = running_hash.extend(self.running_hash, entry.index, result.status, essence, differences)
         self.links.append(Link(entry.index, self.running_hash, differences, result.status != APPLIED))
 
-    def passed(self, entry: Entry) -> None:
+    def advance(self, entry: Entry) -> None:
         """Advance past `entry`."""
         cluster_id, sessions = self.applied.cluster_id, self.sessions.encoded
         position, version = (entry.index, entry.term, entry.log_time), self.applied.feature_version

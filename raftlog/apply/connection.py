@@ -99,7 +99,7 @@ class ApplyConnection:
         kinds = {payload[0] for payload in payloads}
         if self.transactions.queues_commands:
             kinds.discard(COMMAND)
-        short = self.transactions.short_transaction(mode) if mode is not Mode.ALONE and kinds <= SHORT else None
+        short = self.transactions.short_transaction(mode) if mode is not Mode.SINGLE and kinds <= SHORT else None
         self._is_short = short is not None
         if short is not None:
             with self.connection.wrap_database_errors, short as cursor:
@@ -109,7 +109,7 @@ class ApplyConnection:
         with self.connection.wrap_database_errors:
             self.transactions.end_short_transactions()
         around: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
-        if mode is Mode.ALONE and payloads[0][0] in WRITE_SET_KINDS:
+        if mode is Mode.SINGLE and payloads[0][0] in WRITE_SET_KINDS:
             with contextlib.suppress(InvalidEntry):  # apply_transaction() deals with it
                 around = self.transactions.foreign_keys_for(decode_write_set(payloads[0][HEADER_BYTES:]))
         watched = self.connection.execute_wrapper(self._watch)
@@ -123,8 +123,8 @@ class ApplyConnection:
         if not self.guard.begin(has_commands=COMMAND in kinds):
             self.is_open = False  # so that the next attempt reconnects
             raise RetryBatch(mode)
-        if mode is not Mode.ALONE and not self.guard.can_batch:
-            raise RetryBatch(Mode.ALONE)
+        if mode is not Mode.SINGLE and not self.guard.can_batch:
+            raise RetryBatch(Mode.SINGLE)
 
     def check_command(self, index: int, mode: Mode) -> None:
         """Check that the command at `index`, whose function has returned, made a complete and valid change.
@@ -139,8 +139,8 @@ class ApplyConnection:
             raise self.failure
         if self.connection.needs_rollback:
             raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
-        if self.guard.check_entry() and mode is not Mode.ALONE:
-            raise RetryBatch(Mode.ALONE)
+        if self.guard.check_entry() and mode is not Mode.SINGLE:
+            raise RetryBatch(Mode.SINGLE)
         with self.connection.wrap_database_errors:
             self.transactions.record(index)
 
@@ -162,8 +162,8 @@ class ApplyConnection:
 
     def end(self, mode: Mode) -> None:
         """Call after the last entry. Raises RetryBatch if the entries turn out to need separate transactions."""
-        if mode is not Mode.ALONE and not self._is_short and self.guard.has_missed():
-            raise RetryBatch(Mode.ALONE)
+        if mode is not Mode.SINGLE and not self._is_short and self.guard.has_missed():
+            raise RetryBatch(Mode.SINGLE)
 
     def take_hooks(self) -> list[Callable[[], Any]]:
         """Remove and return the on_commit hooks. Apply runs them itself, so that a hook can't fail the commit."""

@@ -14,7 +14,7 @@ import msgspec
 
 from raftlog.apply import features
 from raftlog.apply.applying import CommandCall
-from raftlog.apply.batch import Entry, Run, entries
+from raftlog.apply.batch import BatchEffects, Entry, entries
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.failures import describe_refusal, encode_failure
 from raftlog.apply.held import Held, Watch
@@ -88,10 +88,10 @@ class Rejection(NamedTuple):
 
 @dataclass(slots=True)
 class Dispatcher:
-    """Fills in a Run, inside the open transaction of the apply connection."""
+    """Fills in a BatchEffects, inside the open transaction of the apply connection."""
 
     _database: ApplyConnection
-    _run: Run
+    _effects: BatchEffects
     _commands: CommandRunner
     _watch: Watch
     _rejection: Rejection | None
@@ -101,20 +101,20 @@ class Dispatcher:
 
         Raises RetryBatch, Held, NeedsSnapshot, ApplyStopped, database errors.
         """
-        run = self._run
+        effects = self._effects
         for entry in entries(batch):
             try:
                 self._run_entry(entry)
             except (RetryBatch, ApplyStopped) as cut:
-                is_first = run.applied is run.before
+                is_first = effects.applied is effects.before
                 if is_first or (isinstance(cut, RetryBatch) and cut.mode is Mode.GUARDED):
                     raise
-                run.cut = cut
+                effects.cut = cut
                 return
-            run.passed(entry)
+            effects.advance(entry)
 
     def _run_entry(self, entry: Entry) -> None:
-        kind, run = entry.payload[0], self._run
+        kind, effects = entry.payload[0], self._effects
         if kind in CLIENT_KINDS and len(entry.payload) < HEADER_BYTES:
             return  # it has no session that could store a result
         if kind == COMMAND and self._database.transactions.queues_commands:
@@ -122,15 +122,17 @@ class Dispatcher:
         elif kind == COMMAND or kind in WRITE_SET_KINDS:
             header = client_header(entry.payload)
             first_time = partial(self._run_proposal, entry, header)
-            run.outcomes.append(Outcome(entry.payload[KEY], *run.sessions.once(header, entry.log_time, first_time)))
+            effects.outcomes.append(
+                Outcome(entry.payload[KEY], *effects.sessions.once(header, entry.log_time, first_time))
+            )
             if (ended := self._database.transactions.take_command_result()) is not None:
                 self._end_command(entry, ended)
         elif kind == OPEN_SESSION:
-            run.outcomes.append(Outcome(entry.payload[KEY], *self._open_session(entry)))
+            effects.outcomes.append(Outcome(entry.payload[KEY], *self._open_session(entry)))
         elif kind == CONFIGURATION:
             self._adopt_cluster(entry)
         elif kind == TIME_SET_BACK:
-            run.sessions.set_time_back(entry.log_time, run.applied.log_time - entry.log_time)
+            effects.sessions.set_time_back(entry.log_time, effects.applied.log_time - entry.log_time)
         elif kind == FEATURE_VERSION:
             self._raise_feature_version(entry)
         elif kind not in (NO_OP, FILE):
@@ -141,39 +143,39 @@ class Dispatcher:
 
     def _queue_command(self, entry: Entry) -> None:
         """The caller gets an outcome now only if the command has ended already, or its session refuses it."""
-        run = self._run
+        effects = self._effects
 
         def queue() -> Result:
             if (failure := self._commands.failure_if_malformed(entry)) is not None:
                 return failure
             self._database.transactions.queue_command(
-                run.cursor, entry.index, entry.term, entry.log_time, entry.payload
+                effects.cursor, entry.index, entry.term, entry.log_time, entry.payload
             )
-            run.has_queued = True
+            effects.has_queued = True
             raise _Queued
 
         with contextlib.suppress(_Queued):
-            result = run.sessions.once(client_header(entry.payload), entry.log_time, queue)
-            run.outcomes.append(Outcome(entry.payload[KEY], *result))
+            result = effects.sessions.once(client_header(entry.payload), entry.log_time, queue)
+            effects.outcomes.append(Outcome(entry.payload[KEY], *result))
 
     def _end_command(self, entry: Entry, ended: CommandResult) -> None:
         """The command has taken effect, so its caller gets the result even if the session no longer stores it."""
-        run, result = self._run, Result(ended.status, ended.at, ended.result)
-        run.sessions.once(client_header(ended.header), entry.log_time, lambda: result)
-        run.outcomes.append(Outcome(ended.header[KEY], *result))
-        if run.changes and run.changes[-1].index == entry.index:
-            run.changes[-1].command = ended.name
+        effects, result = self._effects, Result(ended.status, ended.at, ended.result)
+        effects.sessions.once(client_header(ended.header), entry.log_time, lambda: result)
+        effects.outcomes.append(Outcome(ended.header[KEY], *result))
+        if effects.changes and effects.changes[-1].index == entry.index:
+            effects.changes[-1].command = ended.name
 
     def _open_session(self, entry: Entry) -> Result:
-        run = self._run
+        effects = self._effects
         if self._rejection is not None:
             result = Result(FAILED, entry.index, encode_failure(self._rejection.error, ()))
             self._hold_until_confirmed(entry, result, self._rejection.cause)
-            run.fold(entry, result, b"")
+            effects.extend_hash(entry, result, b"")
             return result
         session_id, program = client_header(entry.payload).session, entry.payload[HEADER_BYTES:]
-        result = run.sessions.open(session_id, entry.index, entry.log_time, program)
-        run.session_count = run.sessions.count()
+        result = effects.sessions.open(session_id, entry.index, entry.log_time, program)
+        effects.session_count = effects.sessions.count()
         return result
 
     def _run_proposal(self, entry: Entry, header: ClientHeader) -> Result:
@@ -182,9 +184,9 @@ class Dispatcher:
         differences, groups = self._database.transactions.take_effects()
         if result.status != APPLIED:  # a rejected transaction may have left the effects of its rolled-back attempt
             differences, groups = b"", []
-        self._run.fold(entry, result, differences)
+        self._effects.extend_hash(entry, result, differences)
         if groups or differences:
-            self._run.changed(entry, header, groups)
+            self._effects.changed(entry, header, groups)
         return result
 
     def _adopt_cluster(self, entry: Entry) -> None:
@@ -192,28 +194,30 @@ class Dispatcher:
 
         The id changes only when a new cluster continues this one's log.
         """
-        run = self._run
+        effects = self._effects
         try:
             configuration = decode_configuration(entry.payload)
         except InvalidEntry as error:
             raise ApplyStopped(f"entry {entry.index}: {error}") from error
-        known, new = run.applied.cluster_id, configuration.cluster_id
+        known, new = effects.applied.cluster_id, configuration.cluster_id
         if known and new != known:
             if configuration.recovered_from != known:
                 raise ApplyStopped(
                     f"entry {entry.index} belongs to cluster {new}, but the database to {known}. {REBUILD_ADVICE}"
                 )
-            run.feed_begins(entry.index)
-        run.applied = msgspec.structs.replace(run.applied, cluster_id=new)
+            effects.feed_begins(entry.index)
+        effects.applied = msgspec.structs.replace(effects.applied, cluster_id=new)
 
     def _raise_feature_version(self, entry: Entry) -> None:
         """Commit the entry on its own, so that all later ones find the version in the database, in any batch."""
-        run, version = self._run, features.decode(entry.payload)
-        if run.mode is not Mode.ALONE:
-            raise RetryBatch(Mode.ALONE)
+        effects, version = self._effects, features.decode(entry.payload)
+        if effects.mode is not Mode.SINGLE:
+            raise RetryBatch(Mode.SINGLE)
         if text := features.refusal(f"entry {entry.index}", version):
             raise UnknownEntry(text)
-        run.applied = msgspec.structs.replace(run.applied, feature_version=max(version, run.applied.feature_version))
+        effects.applied = msgspec.structs.replace(
+            effects.applied, feature_version=max(version, effects.applied.feature_version)
+        )
 
     def _run_transaction(self, entry: Entry) -> Result:
         cause: Unexplained | None
@@ -221,14 +225,14 @@ class Dispatcher:
             cause = self._rejection.cause
             apply_result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
         else:
-            apply_result = self._database.apply_transaction(entry, self._run.mode)
+            apply_result = self._database.apply_transaction(entry, self._effects.mode)
             cause = self._database.transactions.applier.unexplained
         status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
         result = Result(status, entry.index, encode_apply_result(apply_result))
         if entry.payload[0] == SCHEMA or self._database.transactions.applier.has_replayed:
-            self._run.statement_index = entry.index
+            self._effects.statement_index = entry.index
         # The primary has committed such rows, and may have acknowledged them, so not even a majority may reject them.
-        is_final = self._database.transactions.applier.has_origin and self._run.statement_index != entry.index
+        is_final = self._database.transactions.applier.has_origin and self._effects.statement_index != entry.index
         if cause is not None and status == FAILED and not (is_final and cause.is_refusal and self._watch.has_peers()):
             self._hold_until_confirmed(entry, result, cause)
         elif cause is not None and self._watch.has_peers():
@@ -237,7 +241,9 @@ class Dispatcher:
 
     def _run_command(self, entry: Entry) -> Result:
         rejection = self._rejection
-        result, cause, call = self._commands.run(self._database, entry, self._run.mode, rejection and rejection.error)
+        result, cause, call = self._commands.run(
+            self._database, entry, self._effects.mode, rejection and rejection.error
+        )
         if call is None:
             return result
         if rejection is not None and not rejection.is_certain:
@@ -245,14 +251,14 @@ class Dispatcher:
         if cause is not None:
             self._hold_until_confirmed(entry, result, cause)
         if result.at == entry.index:  # otherwise the command already ran under the same idempotency key
-            self._run.commands.append(call)
+            self._effects.commands.append(call)
         return result
 
     def _hold_until_confirmed(self, entry: Entry, failure: Result, cause: Unexplained) -> None:
         """Return only if `failure` may be recorded. Until the other hosts have confirmed it, raise Held."""
         if not self._watch.must_hold(entry.index):
             return
-        if self._run.mode is not Mode.ALONE:
-            raise RetryBatch(Mode.ALONE)
-        self._run.fold(entry, failure, b"")
-        raise Held(entry.index, self._run.running_hash, cause)
+        if self._effects.mode is not Mode.SINGLE:
+            raise RetryBatch(Mode.SINGLE)
+        self._effects.extend_hash(entry, failure, b"")
+        raise Held(entry.index, self._effects.running_hash, cause)

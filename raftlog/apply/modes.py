@@ -10,13 +10,13 @@ class Mode(enum.Enum):
 
     TOGETHER = "together"  # without savepoints
     GUARDED = "guarded"  # each in a savepoint
-    ALONE = "alone"  # a single entry, because the commit decides its result
+    SINGLE = "single"  # a single entry, because the commit decides its result
 
 
 class RetryBatch(Exception):
     """Raised inside an apply transaction to roll it back and retry its entries in `mode`.
 
-    For Mode.ALONE the earlier entries are committed instead, so the entry that raises it must not have changed
+    For Mode.SINGLE the earlier entries are committed instead, so the entry that raises it must not have changed
     anything. The same holds for Mode.TOGETHER, which only asks for another transaction.
     """
 

@@ -4,7 +4,7 @@ A batch of entries shares one database transaction, which also advances the appl
 
 - *together*: without savepoints.
 - *guarded*: after a failure, the batch is retried from the start with a savepoint for each entry.
-- *alone*: a single entry whose result is only known at commit (port.BatchGuard).
+- *single*: one entry whose result is only known at commit (port.BatchGuard).
 
 An entry has the same result in every mode, so it doesn't matter that nodes batch entries differently.
 
@@ -25,12 +25,12 @@ from typing import Final
 from django.db import IntegrityError, connections
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.apply.batch import Run, after_commit
+from raftlog.apply.batch import BatchEffects, after_commit
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.dispatch import REBUILD_ADVICE, CommandRunner, Dispatcher, Rejection
 from raftlog.apply.failures import is_deadlock, is_infrastructure, is_refusal
 from raftlog.apply.held import Held, Watch
-from raftlog.apply.metadata.applied import NOT_ALONE, Applied, read_applied
+from raftlog.apply.metadata.applied import OTHER_APPLIER_ADVICE, Applied, read_applied
 from raftlog.apply.metadata.changes import FeedWriter
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.metadata.sessions import read_sessions
@@ -96,7 +96,7 @@ class DatabaseStateMachine:
         self._database: ApplyConnection | None = None
         self._stopping = threading.Event()  # set by stop(), and never cleared
         # A transaction whose commit has started. If the reply is lost, _open() checks whether it committed.
-        self._committing: Run | None = None
+        self._committing: BatchEffects | None = None
         # How many of the next batches begin in Mode.GUARDED. Changes: apply(), first_mode().
         self._guarded_left = 0
         self.feed = FeedWriter(load_settings().change_feed_entries)
@@ -189,12 +189,18 @@ class DatabaseStateMachine:
         delay = FIRST_RETRY
         while self.last_applied < batch.last_index:
             try:
-                run = self._apply_some(batch.slice(self.last_applied + 1, batch.last_index), mode)
-                outcomes += run.outcomes
-                if run.statement_index:
-                    self.watch.confirm(run.statement_index)
+                effects = self._apply_some(batch.slice(self.last_applied + 1, batch.last_index), mode)
+                outcomes += effects.outcomes
+                if effects.statement_index:
+                    self.watch.confirm(effects.statement_index)
                 self._stop_if_diverged()
-                mode = run.cut.mode if isinstance(run.cut, RetryBatch) else Mode.GUARDED if mode is Mode.ALONE else mode
+                mode = (
+                    effects.cut.mode
+                    if isinstance(effects.cut, RetryBatch)
+                    else Mode.GUARDED
+                    if mode is Mode.SINGLE
+                    else mode
+                )
                 delay = FIRST_RETRY
             except RetryBatch as retry:
                 mode = retry.mode
@@ -225,7 +231,7 @@ class DatabaseStateMachine:
 
     # One database transaction
 
-    def _apply_some(self, batch: EntryBatch, mode: Mode) -> Run:
+    def _apply_some(self, batch: EntryBatch, mode: Mode) -> BatchEffects:
         """Apply `batch`, or its first entries, in one transaction.
 
         Raises RetryBatch, Held, ApplyStopped, database errors.
@@ -233,10 +239,10 @@ class DatabaseStateMachine:
         database, committed = self._open()
         if committed is not None:
             return committed
-        if mode is Mode.ALONE:
+        if mode is Mode.SINGLE:
             batch = batch.slice(batch.first_index, batch.first_index)
         try:
-            run = self._transact(database, batch, mode, None)
+            effects = self._transact(database, batch, mode, None)
         except RetryBatch:
             self._committing = None  # PostgreSQL gets the statements of a batch together with its commit
             raise
@@ -252,18 +258,18 @@ class DatabaseStateMachine:
             # The database rejected the whole transaction, for example at commit. Find the entry that caused it.
             is_certain = isinstance(error, IntegrityError) and bool(self._committing or error is database.failure)
             self._committing = None
-            if mode is not Mode.ALONE:
-                raise RetryBatch(Mode.ALONE) from error
-            run = self._transact_failed(database, batch, Rejection(error, is_certain))
-        self._finish(run)
+            if mode is not Mode.SINGLE:
+                raise RetryBatch(Mode.SINGLE) from error
+            effects = self._transact_failed(database, batch, Rejection(error, is_certain))
+        self._finish(effects)
         for statement in database.transactions.take_upkeep():
             self.on_upkeep(statement)
-        return run
+        return effects
 
-    def _transact_failed(self, database: ApplyConnection, batch: EntryBatch, rejection: Rejection) -> Run:
+    def _transact_failed(self, database: ApplyConnection, batch: EntryBatch, rejection: Rejection) -> BatchEffects:
         """Record `rejection` as the result of the one entry in `batch`."""
         try:
-            return self._transact(database, batch, Mode.ALONE, rejection)
+            return self._transact(database, batch, Mode.SINGLE, rejection)
         except Held:
             self._stop_being_primary(database)
             raise
@@ -272,29 +278,31 @@ class DatabaseStateMachine:
                 f"raftlog's own tables refused entries from {batch.first_index} on: {error}. {REBUILD_ADVICE}"
             ) from error
 
-    def _transact(self, database: ApplyConnection, batch: EntryBatch, mode: Mode, rejection: Rejection | None) -> Run:
+    def _transact(
+        self, database: ApplyConnection, batch: EntryBatch, mode: Mode, rejection: Rejection | None
+    ) -> BatchEffects:
         with database.transaction(mode, batch.payloads) as cursor:
-            run = Run(cursor, self._applied, mode)
-            dispatcher = Dispatcher(database, run, self._commands, self.watch, rejection)
+            effects = BatchEffects(cursor, self._applied, mode)
+            dispatcher = Dispatcher(database, effects, self._commands, self.watch, rejection)
             dispatcher.run_entries(batch)
             if self._primary_epoch and _has_only_transactions(batch):
-                self._extend(database, run, dispatcher)
-            run.primary_epoch = database.transactions.primary_epoch()
+                self._extend(database, effects, dispatcher)
+            effects.primary_epoch = database.transactions.primary_epoch()
             database.end(mode)
-            run.write(cursor, database.transactions.close_versions(run.applied.index), self.feed)
-            run.hooks, run.unhashed = database.take_hooks(), database.transactions.take_unhashed()
-            self._committing = run
-        return run
+            effects.write(cursor, database.transactions.close_versions(effects.applied.index), self.feed)
+            effects.hooks, effects.unhashed = database.take_hooks(), database.transactions.take_unhashed()
+            self._committing = effects
+        return effects
 
     # On PostgreSQL's primary (rule: primary first)
 
-    def _extend(self, database: ApplyConnection, run: Run, dispatcher: Dispatcher) -> None:
+    def _extend(self, database: ApplyConnection, effects: BatchEffects, dispatcher: Dispatcher) -> None:
         """Answer the transactions that the server has committed, and add later ones until the metadata is due."""
         answered = 0
-        while run.cut is None and database.transactions.may_commit_later():
-            self.progress.note_visible(run.applied.index, run.outcomes[answered:], self._primary_epoch)
-            answered = len(run.outcomes)
-            batch = self.progress.next_entries(run.applied.index)
+        while effects.cut is None and database.transactions.may_commit_later():
+            self.progress.note_visible(effects.applied.index, effects.outcomes[answered:], self._primary_epoch)
+            answered = len(effects.outcomes)
+            batch = self.progress.next_entries(effects.applied.index)
             if batch is None or not _has_only_transactions(batch):
                 return
             dispatcher.run_entries(batch)
@@ -313,28 +321,28 @@ class DatabaseStateMachine:
 
     # After the commit
 
-    def _finish(self, run: Run) -> None:
+    def _finish(self, effects: BatchEffects) -> None:
         """Update the in-memory state after the transaction of `run` has committed."""
         self._committing = None
-        self.session_count = run.session_count or self.session_count
-        self._applied = run.applied
-        self.watch.history.extend(run.links, run.applied.index)
-        self._note_epoch(run.primary_epoch)
-        if run.unhashed:
-            self.watch.note_unhashed(run.unhashed)
+        self.session_count = effects.session_count or self.session_count
+        self._applied = effects.applied
+        self.watch.history.extend(effects.links, effects.applied.index)
+        self._note_epoch(effects.primary_epoch)
+        if effects.unhashed:
+            self.watch.note_unhashed(effects.unhashed)
         if not self.healthy:
             logger.warning(
                 "resumed applying, up to entry %d (%s)",
-                run.applied.index,
+                effects.applied.index,
                 self.last_error,
-                extra=log_fields("apply_resumed", index=run.applied.index),
+                extra=log_fields("apply_resumed", index=effects.applied.index),
             )
             self.healthy, self.last_error = True, ""
-        if run.has_queued:
+        if effects.has_queued:
             self.on_queued()
-        after_commit(run.applied.index, run.hooks, run.commands, self.is_leader)
-        if isinstance(run.cut, ApplyStopped):
-            raise run.cut
+        after_commit(effects.applied.index, effects.hooks, effects.commands, self.is_leader)
+        if isinstance(effects.cut, ApplyStopped):
+            raise effects.cut
 
     # Checks between batches, and handling of a diverged database (rule: fingerprints)
 
@@ -380,7 +388,7 @@ class DatabaseStateMachine:
 
     # Connecting and reconnecting
 
-    def _open(self) -> tuple[ApplyConnection, Run | None]:
+    def _open(self) -> tuple[ApplyConnection, BatchEffects | None]:
         """Return the apply connection, opening it if necessary.
 
         The second value is a transaction that turns out to have committed although the reply to its commit was lost.
@@ -397,7 +405,7 @@ class DatabaseStateMachine:
             kind = DatabaseReplaced if applied.index < self._applied.index else ApplyStopped
             raise kind(
                 f"the database is at entry {applied.index} of term {applied.term} (cluster {applied.cluster_id!r}),"
-                f" but this node had applied entry {self._applied.index}. {NOT_ALONE}"
+                f" but this node had applied entry {self._applied.index}. {OTHER_APPLIER_ADVICE}"
             )
         return database, None
 

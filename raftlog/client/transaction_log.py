@@ -115,7 +115,7 @@ class InlineLog:
     ) -> ApplyResult:
         assert applier is not None
         index = applier.applied_index + 1
-        apply_result = applier.apply_alone(index, body)
+        apply_result = applier.apply_and_commit(index, body)
         for observer in self.observers:
             observer(index, body, apply_result)
         return apply_result

@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, TypeVar
 from raftlog.client.answer import PendingAnswer
 from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
-from raftlog.node.readiness import Obstacle, obstacles_in
+from raftlog.node.readiness import NotReadyReason, reasons_in
 from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.coordinator.reads import ReadDone
@@ -41,7 +41,7 @@ Response = tuple[int, str, str]  # status, content type, body
 class Probes:
     """An ASGI application that serves PATHS and passes all others to `fallback`. Runs on one event loop.
 
-    `status`, `obstacles` and `metrics` may block, and are called in other threads. `read` starts a fresh read without
+    `status`, `not_ready_reasons` and `metrics` may block, and are called in other threads. `read` starts a fresh read without
     blocking, and raises NodeUnavailable.
     """
 
@@ -51,13 +51,13 @@ class Probes:
         *,
         token: str,
         status: Callable[[], NodeStatus],
-        obstacles: Callable[[], list[Obstacle]],
+        not_ready_reasons: Callable[[], list[NotReadyReason]],
         metrics: Callable[[], str],
         read: Callable[[ReadDone], None],
     ) -> None:
         self._fallback = fallback
         self._token = token.encode()
-        self._probes = {HEALTHZ: SharedCall(lambda: obstacles_in(status())), READYZ: SharedCall(obstacles)}
+        self._probes = {HEALTHZ: SharedCall(lambda: reasons_in(status())), READYZ: SharedCall(not_ready_reasons)}
         self._metrics = SharedCall(metrics)
         self._read = read
 
@@ -79,13 +79,15 @@ class Probes:
 
     async def _probe(self, scope: Scope) -> Response:
         try:
-            obstacles = await self._probes[scope["path"]].result(TIMEOUT)
+            not_ready_reasons = await self._probes[scope["path"]].result(TIMEOUT)
         except TimeoutError:
-            obstacles = [Obstacle("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")]
-        answer = {"ok": not obstacles, "problems": list(dict.fromkeys(each.name for each in obstacles))}
+            not_ready_reasons = [
+                NotReadyReason("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")
+            ]
+        answer = {"ok": not not_ready_reasons, "problems": list(dict.fromkeys(each.name for each in not_ready_reasons))}
         if self._may_see_details(scope):
-            answer["details"] = [each.text for each in obstacles]
-        return 503 if obstacles else 200, "application/json", json.dumps(answer)
+            answer["details"] = [each.text for each in not_ready_reasons]
+        return 503 if not_ready_reasons else 200, "application/json", json.dumps(answer)
 
     async def _scrape(self, scope: Scope) -> Response:
         if not self._may_see_details(scope):

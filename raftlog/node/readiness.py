@@ -27,24 +27,26 @@ READ_TIMEOUT: Final = 1.5  # seconds for the leader to confirm a read, and for t
 IS_DRAINED: Final = "is drained, so it fails its readiness probe. To end that, run `manage.py raft drain --undo` there"
 
 
-class Obstacle(NamedTuple):
+class NotReadyReason(NamedTuple):
     """A reason why a request would fail. Anyone may see `name`, but `text` can contain paths and addresses."""
 
     name: str
     text: str
 
 
-def obstacles_in(status: NodeStatus) -> list[Obstacle]:
+def reasons_in(status: NodeStatus) -> list[NotReadyReason]:
     """Return the problems that a node reports in its status."""
-    return [Obstacle("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status.problems]
+    return [NotReadyReason("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status.problems]
 
 
-def _cannot_commit(status: NodeStatus) -> list[Obstacle]:
+def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
     """If no host can commit, all stay in service, because they can still answer the requests that only read."""
     failure = status.commit_failure
     if failure is None or not failure.others_can_commit:
         return []
-    return [Obstacle("cannot_commit", f"this host cannot commit on the primary, {failure.server}: {failure.text}")]
+    return [
+        NotReadyReason("cannot_commit", f"this host cannot commit on the primary, {failure.server}: {failure.text}")
+    ]
 
 
 class Readiness(Component):
@@ -73,34 +75,34 @@ class Readiness(Component):
             else:
                 logger.info("%s is back in service", self._node_id, extra=log_fields("drain_ended", node=self._node_id))
 
-    def obstacles(self, status: NodeStatus) -> list[Obstacle]:
+    def not_ready_reasons(self, status: NodeStatus) -> list[NotReadyReason]:
         """Return why this host should get no requests, or []. Blocks for as long as the database does not respond.
 
         The node's status alone does not tell, because a node learns only after a while that it has been cut off or has
         fallen behind. This therefore does what a request does: it waits for a fresh read and queries the database.
         """
         if status.drained:
-            return [Obstacle("drained", "this host is drained")]
+            return [NotReadyReason("drained", "this host is drained")]
         if self._node_id not in status.members:
-            return [Obstacle("not_a_member", "this node is not a member of a cluster yet")]
-        return obstacles_in(status) or _cannot_commit(status) or self._try_fresh_read() or self._try_database()
+            return [NotReadyReason("not_a_member", "this node is not a member of a cluster yet")]
+        return reasons_in(status) or _cannot_commit(status) or self._try_fresh_read() or self._try_database()
 
-    def _try_fresh_read(self) -> list[Obstacle]:
+    def _try_fresh_read(self) -> list[NotReadyReason]:
         refusal: Future[str] = Future()
         try:
             self._service.read_here(READ_TIMEOUT, lambda index, reason: refusal.set_result(reason))
             reason = refusal.result()
         except RaftlogError as error:
             reason = str(error)
-        return [Obstacle("read_not_confirmed", reason)] if reason else []
+        return [NotReadyReason("read_not_confirmed", reason)] if reason else []
 
-    def _try_database(self) -> list[Obstacle]:
+    def _try_database(self) -> list[NotReadyReason]:
         connection = connections[self._settings.database]
         if port_of(connection).is_filling():
-            return [Obstacle("database_unavailable", "the database is missing or still being filled")]
+            return [NotReadyReason("database_unavailable", "the database is missing or still being filled")]
         try:
             with local_reads(), contextlib.closing(connection), connection.cursor() as cursor:
                 cursor.execute("SELECT 1")
         except (DatabaseError, RaftlogError, OSError) as error:
-            return [Obstacle("database_unavailable", f"{type(error).__name__}: {error}".strip())]
+            return [NotReadyReason("database_unavailable", f"{type(error).__name__}: {error}".strip())]
         return []

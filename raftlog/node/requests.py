@@ -28,7 +28,7 @@ from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
-from raftlog.node.readiness import Obstacle
+from raftlog.node.readiness import NotReadyReason
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.make import DESCRIBE_ENTRY
 from raftlog.operations.status import reach
@@ -60,12 +60,12 @@ class NodeRequests:
     def _status(self, arguments: dict[str, Any]) -> Any:
         return msgspec.to_builtins(self.status())
 
-    def obstacles(self) -> list[Obstacle]:
-        return self._node.readiness.obstacles(self._node.status())
+    def not_ready_reasons(self) -> list[NotReadyReason]:
+        return self._node.readiness.not_ready_reasons(self._node.status())
 
     @request("readiness")
     def _readiness(self, arguments: dict[str, Any]) -> list[str]:
-        return [each.text for each in self.obstacles()]
+        return [each.text for each in self.not_ready_reasons()]
 
     @request("metrics")
     def metrics(self, arguments: dict[str, Any]) -> str:

@@ -81,7 +81,7 @@ def run_node(
         SiteLimits(project, settings.max_site_connections, node.refusals),
         token=settings.metrics_token,
         status=node.status,
-        obstacles=answers.obstacles,
+        not_ready_reasons=answers.not_ready_reasons,
         metrics=lambda: answers.metrics({}),
         read=partial(node.service.read, settings.proposal_timeout),
     )

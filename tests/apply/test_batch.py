@@ -112,7 +112,7 @@ def test_all_ways_to_cut_a_log_give_the_same_outcomes_and_databases(sqlite, seed
 
 def compare_cuts(rng):
     payloads = random_entries(rng)
-    alone = run(payloads, [1] * len(payloads), Mode.ALONE)
+    alone = run(payloads, [1] * len(payloads), Mode.SINGLE)
     assert alone[0]
     for sizes in ((), [1] * len(payloads), cut(rng, len(payloads)), cut(rng, len(payloads))):
         assert run(payloads, sizes) == alone, sizes

@@ -71,7 +71,7 @@ class Host:
 
     def catch_up(self, upto: int | None = None) -> ApplyResult:
         for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
-            self.apply_results.append(self.applier.apply_alone(index, self.cluster.entries[index - 1]))
+            self.apply_results.append(self.applier.apply_and_commit(index, self.cluster.entries[index - 1]))
         return self.apply_results[-1]
 
     def run(self, sql, *params):

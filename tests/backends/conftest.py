@@ -42,7 +42,7 @@ class Replica:
         self.entries: list[tuple[int, bytes]] = []
 
     def take(self, index, body, apply_result) -> None:
-        assert self.applier.apply_alone(index, body) == apply_result
+        assert self.applier.apply_and_commit(index, body) == apply_result
         self.entries.append((index, body))
 
     def close(self) -> None:

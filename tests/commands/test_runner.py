@@ -49,7 +49,7 @@ def machine() -> DatabaseStateMachine:
     return new_machine("default", commands=known)
 
 
-@pytest.mark.parametrize("mode", [None, Mode.GUARDED, Mode.ALONE], ids=str)
+@pytest.mark.parametrize("mode", [None, Mode.GUARDED, Mode.SINGLE], ids=str)
 def test_a_failure_of_a_command_is_recorded_and_its_changes_are_undone(replicated_sqlite, mode):
     """The failure is the same in every mode, and later entries are applied."""
     with replicated_sqlite():

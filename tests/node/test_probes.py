@@ -8,7 +8,7 @@ import pytest
 
 from raftlog.node import probes
 from raftlog.node.probes import Probes
-from raftlog.node.readiness import Obstacle
+from raftlog.node.readiness import NotReadyReason
 from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, METRICS, READYZ
 from raftlog.operations.status.report import NodeStatus
 
@@ -20,8 +20,12 @@ async def project(scope, receive, send):
     await send({"body": b"the project"})
 
 
-def make(token="", problems=(), obstacles=list, read=None):
-    parts = {"status": lambda: NodeStatus(problems=problems), "obstacles": obstacles, "metrics": lambda: "metrics"}
+def make(token="", problems=(), not_ready_reasons=list, read=None):
+    parts = {
+        "status": lambda: NodeStatus(problems=problems),
+        "not_ready_reasons": not_ready_reasons,
+        "metrics": lambda: "metrics",
+    }
     return Probes(project, token=token, read=read, **parts)
 
 
@@ -50,7 +54,7 @@ def test_the_node_answers_its_own_paths_and_the_project_all_others():
 
 
 def test_a_drained_node_is_healthy_but_not_ready():
-    application = make(obstacles=lambda: [Obstacle("drained", "this host is drained")])
+    application = make(not_ready_reasons=lambda: [NotReadyReason("drained", "this host is drained")])
     assert get(application, HEALTHZ)[0] == 200
     assert get(application, READYZ) == (503, '{"ok": false, "problems": ["drained"]}')
 
@@ -92,7 +96,7 @@ def test_probes_share_one_check_that_hangs_and_recover_when_it_ends(monkeypatch)
         return []
 
     async def main():
-        application = make(obstacles=hang)
+        application = make(not_ready_reasons=hang)
         monkeypatch.setattr(probes, "TIMEOUT", 0.01)
         answers = [await request(application, READYZ) for _ in range(5)]
         assert set(answers) == {(503, '{"ok": false, "problems": ["timeout"]}')}

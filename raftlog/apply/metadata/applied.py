@@ -21,7 +21,7 @@ from raftlog.apply.features import FIRST
 from raftlog.exceptions import ApplyStopped
 
 SCHEMA_VERSION: Final = 4
-NOT_ALONE: Final = (
+OTHER_APPLIER_ADVICE: Final = (
     "Another node is using this database, or it was restored while the node was running. Give each node its own "
     "database and restart this node"
 )
@@ -81,5 +81,5 @@ def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes)
     )
     if cursor.rowcount != 1:
         raise ApplyStopped(
-            f"the applied index in the database is not {before.index}, where this node left it. {NOT_ALONE}"
+            f"the applied index in the database is not {before.index}, where this node left it. {OTHER_APPLIER_ADVICE}"
         )

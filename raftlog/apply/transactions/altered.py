@@ -78,10 +78,10 @@ class KeptTable:
         constants: dict[int, Any] | None = None
         batch: list[msgspec.Raw] = []
         for image in images:
-            packed = _encode(image)
-            total += int.from_bytes(blake2b(packed, digest_size=HASH_BYTES).digest(), "big")
-            batch.append(msgspec.Raw(packed))
-            self.size += len(packed)
+            encoded = _encode(image)
+            total += int.from_bytes(blake2b(encoded, digest_size=HASH_BYTES).digest(), "big")
+            batch.append(msgspec.Raw(encoded))
+            self.size += len(encoded)
             if self.size - self._batches.size > SMALL:
                 self._batches.append(_encode(batch))
                 batch = []

@@ -82,7 +82,7 @@ class BaseApplier(ABC):
         self.cursor.execute(FRAGMENT_TABLE.format(**dialect_of(self.versions.vendor)))
         self.versions.make_tables(fingerprints)
 
-    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.ALONE) -> ApplyResult:
+    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.SINGLE) -> ApplyResult:
         """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
 
         InvalidEntry leaves no change. After RetryBatch or a driver error, the caller must roll back.
@@ -162,7 +162,7 @@ class BaseApplier(ABC):
         self.undo()
         self.versions.restore(saved)
 
-    def apply_alone(self, index: int, body: bytes | WriteSet) -> ApplyResult:
+    def apply_and_commit(self, index: int, body: bytes | WriteSet) -> ApplyResult:
         """Apply an entry without a node, in a transaction of its own."""
         write_set = decode_write_set(body) if isinstance(body, bytes) else body
         try:

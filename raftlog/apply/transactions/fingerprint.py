@@ -30,7 +30,7 @@ class Remainder(NamedTuple):
         return not self.since and self.sum != EMPTY
 
 
-# For the background scan: table -> the Remainder that an entry has established, or (since, None) if none has yet.
+# For the background scan: table -> the Remainder that an entry has recorded, or (since, None) if none has yet.
 Unhashed = dict[str, tuple[int, bytes | None]]
 
 

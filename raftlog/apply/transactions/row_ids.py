@@ -17,7 +17,7 @@ Key = tuple[Any, ...]
 _HALF: Final = 1 << 63
 
 _encode = msgspec.msgpack.Encoder().encode
-_unpack = msgspec.msgpack.Decoder(set[int]).decode
+_decode_set = msgspec.msgpack.Decoder(set[int]).decode
 
 
 def ids_of(keys: Iterable[Key]) -> set[int]:
@@ -38,17 +38,17 @@ def _hash(key: Key) -> int:
     return int.from_bytes(blake2b(_encode(key), digest_size=8).digest(), "big", signed=True)
 
 
-def pack(keys: Iterable[Key]) -> Key:
+def encode_set(keys: Iterable[Key]) -> Key:
     """Return one key that stands for all of these in a read set, in at most nine bytes each."""
     return None, _encode(sorted(ids_of(keys)))
 
 
-def is_packed(key: Key) -> bool:
+def is_encoded_set(key: Key) -> bool:
     """No row has such a key: a primary key that could contain NULL is replaced by the rowid."""
     return len(key) == 2 and key[0] is None and type(key[1]) is bytes
 
 
-def unpacked(keys: list[Key]) -> Iterator[set[int]]:
-    """Yield the IDs of keys, some of which may be packed, in portions."""
-    yield ids_of(key for key in keys if not is_packed(key))
-    yield from (_unpack(key[1]) for key in keys if is_packed(key))
+def ids_in_portions(keys: list[Key]) -> Iterator[set[int]]:
+    """Yield the IDs of keys, some of which may be from encode_set(), in portions."""
+    yield ids_of(key for key in keys if not is_encoded_set(key))
+    yield from (_decode_set(key[1]) for key in keys if is_encoded_set(key))

@@ -19,7 +19,7 @@ import msgspec
 from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata.applied import ROW
 from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, Unhashed, add
-from raftlog.apply.transactions.row_ids import Key, ids_of, offset, unpacked
+from raftlog.apply.transactions.row_ids import Key, ids_in_portions, ids_of, offset
 from raftlog.apply.transactions.table_schema import MANY_VALUES, TableSchema
 from raftlog.apply.transactions.write_set import Primary
 
@@ -52,7 +52,7 @@ class TableVersions(NamedTuple):
     key_term: int = 0
     other_keys: int = 0
     # The entry that changed rows without hashing them, or 0 if `fingerprint` covers all rows. Otherwise it is only the
-    # sum of the changes after that entry, until the background scan has established the rest.
+    # sum of the changes after that entry, until the background scan has summed the rest.
     unhashed: int = 0
     # The row versions in the checkpoint: the newest, the entry after which their generation began, and its size so far.
     stored: int = 0
@@ -161,7 +161,7 @@ class BaseVersions(ABC):
         found = self.table(name)
         newest = max(base, found.all_rows, found.schema_changed)
         is_stored = found.stored > newest
-        for ids in unpacked(keys) if newer or is_stored else ():
+        for ids in ids_in_portions(keys) if newer or is_stored else ():
             newest = max([newest, *(rows[each] for rows in newer for each in rows.keys() & ids)])
             if ids and is_stored:
                 newest = max(newest, self._stored_row(name, sorted(ids)))
@@ -179,7 +179,7 @@ class BaseVersions(ABC):
         if versions.unhashed:
             self.unhashed[name] = versions.unhashed_since, None
 
-    def fold(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
+    def record_change(self, name: str, index: int, difference: int, *, all_rows: bool) -> None:
         """Record that entry `index` changed rows of table `name`, and changed its fingerprint by `difference`."""
         _, schema_changed, earlier, fingerprint, *keys = self.table(name)
         versions = TableVersions(
@@ -199,7 +199,7 @@ class BaseVersions(ABC):
             name, self.table(name)._replace(changed=index, all_rows=index, fingerprint=EMPTY, unhashed=index)
         )
 
-    def establish(self, name: str, remainder: Remainder) -> None:
+    def complete_fingerprint(self, name: str, remainder: Remainder) -> None:
         """Complete the fingerprint of an unhashed table, unless the remainder is out of date."""
         found = self.table(name)
         if found.unhashed and found.unhashed_since == remainder.since:

@@ -343,7 +343,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
         return not self.tables and bool(self.steps) and type(next(iter(self.steps))) is Fragment
 
     @property
-    def is_applied_alone(self) -> bool:
+    def needs_own_transaction(self) -> bool:
         """Whether it may take long, so that it must not be repeated when another entry of its batch fails."""
         return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS | CHANGES_PRIMARY)) or self.fragments is not None
 

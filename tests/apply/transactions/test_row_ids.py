@@ -2,7 +2,7 @@
 
 from hashlib import blake2b
 
-from raftlog.apply.transactions.row_ids import id_at_zero, ids_of, offset, pack, unpacked
+from raftlog.apply.transactions.row_ids import encode_set, id_at_zero, ids_in_portions, ids_of, offset
 
 
 def test_ids_are_part_of_the_format():
@@ -19,6 +19,6 @@ def test_no_two_keys_share_an_id_and_each_fits_a_bigint():
     assert all(-(2**63) <= each < 2**63 for each in ids)
 
 
-def test_a_packed_key_stands_for_its_keys():
+def test_an_encoded_set_stands_for_its_keys():
     keys = [(1,), ("tea",), ("name", b"x"), ()]
-    assert list(unpacked([(None, "a"), pack(keys)])) == [ids_of([(None, "a")]), ids_of(keys)]
+    assert list(ids_in_portions([(None, "a"), encode_set(keys)])) == [ids_of([(None, "a")]), ids_of(keys)]

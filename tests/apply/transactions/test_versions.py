@@ -18,7 +18,7 @@ def connection():
 
 
 def write(versions, index, name, ids):
-    versions.fold(name, index, 0, all_rows=False)
+    versions.record_change(name, index, 0, all_rows=False)
     versions.set_rows(name, set(ids), index)
 
 

@@ -175,7 +175,7 @@ class Database(Running):
             self.local_transaction.applier.make_tables()
 
     def _take(self, index, body, apply_result) -> None:
-        assert self.replica.applier.apply_alone(index, body) == apply_result
+        assert self.replica.applier.apply_and_commit(index, body) == apply_result
         self.entries.append((index, body))
 
     def assert_equal(self) -> None:
@@ -247,7 +247,7 @@ class Host(Running):
         with self.cluster.lock:
             entries = self.cluster.entries[:upto]
             for index in range(len(self.apply_results) + 1, len(entries) + 1):
-                self.apply_results.append(self.replica.applier.apply_alone(index, entries[index - 1]))
+                self.apply_results.append(self.replica.applier.apply_and_commit(index, entries[index - 1]))
                 self.replica.connection.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [index])
             return self.apply_results[-1] if self.apply_results else ApplyResult(ApplyStatus.APPLIED)
 

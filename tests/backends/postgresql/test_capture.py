@@ -160,7 +160,7 @@ def test_a_database_in_the_encoding_sql_ascii_is_replicated(django_db_blocker):
             admin.execute(f"ALTER DATABASE {other['NAME']} SET client_encoding = UTF8")  # as Django does
             log = InlineLog()
             with closing(Replica(other)) as replica, closing(Running("ascii", origin, log)) as running:
-                log.observers.append(lambda index, body, _: replica.applier.apply_alone(index, body))
+                log.observers.append(lambda index, body, _: replica.applier.apply_and_commit(index, body))
                 running.run("CREATE TABLE worded (word text PRIMARY KEY)")
                 running.run("INSERT INTO worded VALUES ('café'), ('tea')")
                 assert replica.connection.execute(WORDS).fetchall() == [("café",), ("tea",)]

@@ -89,7 +89,7 @@ def databases(django_db_blocker):
         raw.execute(SCHEMA)
         decoder = Decoder(raw, TABLES)
         replica, log = stack.enter_context(closing(Replica(other))), InlineLog()
-        log.observers.append(lambda index, body, _: replica.applier.apply_alone(index, body))
+        log.observers.append(lambda index, body, _: replica.applier.apply_and_commit(index, body))
         database = stack.enter_context(closing(Running("decoded", origin, log)))
         yield database, replica, decoder
 

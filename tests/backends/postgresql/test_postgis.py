@@ -79,7 +79,7 @@ def test_geometries_and_reference_systems_reach_a_replica_and_a_snapshot(tmp_pat
     shops, there = shop.objects.using(ALIAS), postgresql.settings(1)
     made, log = running(here := postgresql.settings(0, **options))
     with made as database, closing(postgresql.Replica(there)) as replica:
-        log.observers.append(lambda index, body, result: replica.applier.apply_alone(index, body))
+        log.observers.append(lambda index, body, result: replica.applier.apply_and_commit(index, body))
         take_snapshot(database, tmp_path / "without")
         database.connection.prepare_database()
         with database.connection.schema_editor() as editor:

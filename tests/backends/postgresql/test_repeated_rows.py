@@ -142,19 +142,19 @@ CASES = {
 
 
 def pipelining(applier):
-    """Return a replacement for apply_alone() that first tries a single message, as a node does."""
-    apply_alone = applier.apply_alone
+    """Return a replacement for apply_and_commit() that first tries a single message, as a node does."""
+    apply_and_commit = applier.apply_and_commit
 
     def apply(index, body):
         write_set = decode_write_set(body)
-        if not write_set.is_applied_alone:
+        if not write_set.needs_own_transaction:
             with suppress(RetryBatch):
                 with applier.pipelined():
                     result = applier.apply(index, write_set, Mode.TOGETHER)
                     applier.versions.write(applier.versions.close(index))
                 applier.end_pipelining()
                 return result
-        return apply_alone(index, body)
+        return apply_and_commit(index, body)
 
     return apply
 
@@ -165,7 +165,7 @@ class Hosts(postgresql.Cluster):
     def __init__(self, schema):
         super().__init__(3, schema)
         applier = self.hosts[2].replica.applier
-        applier.apply_alone = pipelining(applier)
+        applier.apply_and_commit = pipelining(applier)
 
     def commit(self, sql):
         with transaction.atomic(self.primary.name):

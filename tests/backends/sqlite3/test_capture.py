@@ -107,7 +107,7 @@ def test_a_replica_with_foreign_keys_on_is_equal_too(make_database):
     other.execute("PRAGMA foreign_keys = ON")
     other.execute("PRAGMA recursive_triggers = ON")
     for index, body in database.replica.entries:
-        applier.apply_alone(index, body)
+        applier.apply_and_commit(index, body)
     assert contents(other) == contents(database.replica.connection)
     other.close()
 

@@ -49,7 +49,7 @@ class Host(Database):
 
     def apply_checksum(self, step):
         self.index += 1
-        self.applier.apply_alone(self.index, reservation(step))
+        self.applier.apply_and_commit(self.index, reservation(step))
 
     def run_round(self):
         """One round of the scan thread."""

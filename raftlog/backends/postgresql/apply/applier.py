@@ -301,7 +301,7 @@ class TransactionEntry(BaseEntry):
         self.applier.fragments.store(step, self.applier.log_time)
 
     def _complete_fingerprint(self, step: Checksum) -> None:
-        self.versions.establish(step.table, Remainder(step.since, step.sum))
+        self.versions.complete_fingerprint(step.table, Remainder(step.since, step.sum))
 
     def _queue_upkeep(self, step: UpkeepStatement) -> None:
         self.applier.upkeep.append(step)
@@ -383,7 +383,7 @@ class TransactionEntry(BaseEntry):
         versions = self.versions
         index = self.index
         for name, difference in origin.differences.items():
-            versions.fold(name, index, int.from_bytes(difference, "big"), all_rows=False)
+            versions.record_change(name, index, int.from_bytes(difference, "big"), all_rows=False)
         for name in origin.replayed:
             versions.leave_unhashed(name, index)
         for altered in self.write_set.altered:

@@ -106,8 +106,8 @@ class ApplyPort(TransactionPort):
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         write_set = decode_write_set(body)
         self.applier.log_time = log_time
-        if write_set.is_applied_alone and mode is not Mode.ALONE:
-            raise RetryBatch(Mode.ALONE)  # a failed batch is retried from the start
+        if write_set.needs_own_transaction and mode is not Mode.SINGLE:
+            raise RetryBatch(Mode.SINGLE)  # a failed batch is retried from the start
         with self._transaction.internal():
             self._ensure_open()
             if self._repeats_notification(write_set):  # PostgreSQL sends equal ones only once in each transaction

@@ -123,7 +123,7 @@ class TransactionApplier(BaseApplier):
         """
         if write_set.is_schema:
             return Enforcement(0 if write_set.foreign_keys_off else 1, can_share_transaction=False)
-        if write_set.is_applied_alone:
+        if write_set.needs_own_transaction:
             return _OFF_IN_OWN_TRANSACTION
         if not enforced:
             return _OFF

@@ -119,9 +119,9 @@ class ApplyPort(TransactionPort):
 
     def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
         transaction = self._transaction
-        if mode is not Mode.ALONE and not transaction.applier.enforcement(write_set, enforced=1).can_share_transaction:
-            raise RetryBatch(Mode.ALONE)  # PRAGMA foreign_keys cannot change inside a transaction
-        if mode is not Mode.ALONE or not write_set.is_applied_alone:
+        if mode is not Mode.SINGLE and not transaction.applier.enforcement(write_set, enforced=1).can_share_transaction:
+            raise RetryBatch(Mode.SINGLE)  # PRAGMA foreign_keys cannot change inside a transaction
+        if mode is not Mode.SINGLE or not write_set.needs_own_transaction:
             return transaction.applier.apply(index, write_set, mode)
         transaction.cursor.execute("SAVEPOINT raftlog_triggers")
         self._drop_triggers()

@@ -335,7 +335,7 @@ class TransactionEntry(BaseEntry):
         write_statistics(self.cursor, step.tables)
 
     def _set_checksum(self, step: Checksum) -> None:
-        self.versions.establish(step.table, Remainder(step.since, step.sum))
+        self.versions.complete_fingerprint(step.table, Remainder(step.since, step.sum))
 
     def _store_fragment(self, step: Fragment) -> None:
         self.applier.fragments.store(step, self.applier.log_time)

@@ -129,7 +129,7 @@ class EntryChanges:
         self._record_counters()
         for name, difference in self._differences.items():
             all_rows = name in self._whole_tables or len(self._keys[name]) > MAX_VERSIONED_ROWS
-            self._versions.fold(name, self._index, difference, all_rows=all_rows)
+            self._versions.record_change(name, self._index, difference, all_rows=all_rows)
         if self._keys or not all(isinstance(step, _Unversioned) for step in self._write_set.steps):
             self._record_rows()
 

@@ -48,7 +48,7 @@ class ProjectTriggers:
 
     def _may_fire(self, copy: TriggerCopy) -> bool:
         write_set = self._write_set
-        if write_set.is_applied_alone or isinstance(write_set.steps, Parts):
+        if write_set.needs_own_transaction or isinstance(write_set.steps, Parts):
             return True
         kind = _STEP_OF_EVENT[copy.event]
         return any(type(step) is kind and write_set.tables[step.table][0] == copy.table for step in write_set.steps)

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.apply.transactions.row_ids import Key, is_packed, pack
+from raftlog.apply.transactions.row_ids import Key, encode_set, is_encoded_set
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.apply.transactions.write_set import Captured
@@ -42,14 +42,14 @@ class Reads:
             return
         table_schemas: dict[str, Any] = {}
         keys_by_table: dict[str, list[Key]] = {}
-        for name, key in [(name, key) for name, key in self.rows if not is_packed(key)]:
+        for name, key in [(name, key) for name, key in self.rows if not is_encoded_set(key)]:
             table_schemas.setdefault(name, self.rows.pop((name, key)))
             keys_by_table.setdefault(name, []).append(key)
         for name, keys in keys_by_table.items():
             if self.encoded_bytes > MAX_ENCODED_BYTES:
                 self.tables.add(name)
             elif name not in self.tables:
-                encoded = pack(keys)
+                encoded = encode_set(keys)
                 self.rows[name, encoded] = table_schemas[name]
                 self.encoded_bytes += len(encoded[1])
         self.encoded_count = len(self.rows)
