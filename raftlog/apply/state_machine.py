@@ -194,13 +194,10 @@ class DatabaseStateMachine:
                 if effects.statement_index:
                     self.watch.confirm(effects.statement_index)
                 self._stop_if_diverged()
-                mode = (
-                    effects.cut.mode
-                    if isinstance(effects.cut, RetryBatch)
-                    else Mode.GUARDED
-                    if mode is Mode.SINGLE
-                    else mode
-                )
+                if isinstance(effects.cut, RetryBatch):
+                    mode = effects.cut.mode
+                elif mode is Mode.SINGLE:
+                    mode = Mode.GUARDED
                 delay = FIRST_RETRY
             except RetryBatch as retry:
                 mode = retry.mode

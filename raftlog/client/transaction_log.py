@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult
@@ -12,8 +12,6 @@ from raftlog.client.write_lock import HeldWriteLock
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.access import make_database
 from raftlog.raft.server.lease_page import Lease
-
-_T = TypeVar("_T")
 
 
 class TransactionLog(Protocol):
@@ -153,8 +151,3 @@ class InlineLog:
 
     def wake_node(self) -> None:
         """There is no node."""
-
-
-def choose_for_log(log: TransactionLog, *, with_node: _T, inline: _T) -> _T:
-    """Return one of an engine's two ways to replicate. A connection calls this once, when it is made."""
-    return inline if log.is_inline else with_node

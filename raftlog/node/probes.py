@@ -41,8 +41,8 @@ Response = tuple[int, str, str]  # status, content type, body
 class Probes:
     """An ASGI application that serves PATHS and passes all others to `fallback`. Runs on one event loop.
 
-    `status`, `not_ready_reasons` and `metrics` may block, and are called in other threads. `read` starts a fresh read without
-    blocking, and raises NodeUnavailable.
+    `status`, `not_ready_reasons` and `metrics` may block, and are called in other threads. `read` starts a fresh
+    read without blocking, and raises NodeUnavailable.
     """
 
     def __init__(
@@ -79,15 +79,13 @@ class Probes:
 
     async def _probe(self, scope: Scope) -> Response:
         try:
-            not_ready_reasons = await self._probes[scope["path"]].result(TIMEOUT)
+            reasons = await self._probes[scope["path"]].result(TIMEOUT)
         except TimeoutError:
-            not_ready_reasons = [
-                NotReadyReason("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")
-            ]
-        answer = {"ok": not not_ready_reasons, "problems": list(dict.fromkeys(each.name for each in not_ready_reasons))}
+            reasons = [NotReadyReason("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")]
+        answer = {"ok": not reasons, "problems": list(dict.fromkeys(each.name for each in reasons))}
         if self._may_see_details(scope):
-            answer["details"] = [each.text for each in not_ready_reasons]
-        return 503 if not_ready_reasons else 200, "application/json", json.dumps(answer)
+            answer["details"] = [each.text for each in reasons]
+        return 503 if reasons else 200, "application/json", json.dumps(answer)
 
     async def _scrape(self, scope: Scope) -> Response:
         if not self._may_see_details(scope):

@@ -71,8 +71,6 @@ class Transaction(BaseTransaction):
     """The state, locks and captured changes of one connection's transaction."""
 
     applier: TransactionApplier
-
-    applier: TransactionApplier
     cluster_lock_class = TransactionWriteLock
 
     def __init__(

@@ -134,6 +134,18 @@ class Replica:
         self.connection.close()
 
 
+class NodeLike:
+    """Behaves like an InlineLog, but makes a connection act as it would beside a node."""
+
+    is_inline = False
+
+    def __init__(self) -> None:
+        self._log = InlineLog()
+
+    def __getattr__(self, name: str):
+        return getattr(self._log, name)
+
+
 class Running:
     """An alias with the replicated backend."""
 

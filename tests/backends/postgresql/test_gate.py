@@ -67,7 +67,9 @@ def test_a_transaction_that_was_not_terminated_cannot_commit(cluster, number):
 
 def test_a_transaction_that_was_not_terminated_gets_no_advisory_lock(cluster):
     old, new = cluster.hosts
-    old.replica.connection.execute("ALTER FUNCTION raftlog.enter OWNER TO pg_monitor")  # as the node's role would
+    old.replica.connection.execute(
+        "ALTER FUNCTION raftlog.await_applied OWNER TO pg_monitor"
+    )  # as the node's role would
     old.replica.connection.execute("GRANT ALL ON ALL FUNCTIONS IN SCHEMA raftlog TO pg_monitor")
     old.replica.connection.execute("GRANT USAGE ON SCHEMA public TO pg_monitor")
     old.run("BEGIN")

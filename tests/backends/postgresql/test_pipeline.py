@@ -147,7 +147,7 @@ def test_a_held_snapshot_does_not_make_commits_read_the_old_versions_of_the_meta
             """Return how many blocks of the table a transaction reads when it begins, and then its entry."""
             with application.transaction():
                 before = application.execute(blocks).fetchone()[0]
-                application.execute("SELECT raftlog.enter(0)")
+                application.execute("SELECT raftlog.await_applied(0)")
                 total = application.execute(blocks).fetchone()[0] - before
             applying = connection.local_transaction.execute_internally
             applying("SELECT pg_stat_force_next_flush()")

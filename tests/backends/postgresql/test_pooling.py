@@ -17,12 +17,8 @@ from raftlog.exceptions import ApplyStopped
 from raftlog.exceptions.database import NotReplicable
 from raftlog.management.raft.check import FAILED, OK, postgresql_rows
 from tests import services
-from tests.backends.postgresql import Database, Running, connect
+from tests.backends.postgresql import Database, NodeLike, Running, connect
 from tests.waiting import wait_until
-
-
-class NodeLike(InlineLog):
-    is_inline = False
 
 
 @pytest.fixture
