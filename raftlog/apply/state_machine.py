@@ -58,6 +58,13 @@ LAST_RETRY: Final = 2.0
 GUARDED_BATCHES: Final = 8  # the number of batches that start in guarded mode after a failure
 
 
+def _next_mode(mode: Mode, effects: BatchEffects) -> Mode:
+    """Return the mode for the rest of a batch, after a transaction in `mode` has committed."""
+    if isinstance(effects.cut, RetryBatch):
+        return effects.cut.mode
+    return Mode.GUARDED if mode is Mode.SINGLE else mode
+
+
 def _has_only_transactions(batch: EntryBatch) -> bool:
     return all(payload[0] == TRANSACTION for payload in batch.payloads)
 
@@ -194,10 +201,7 @@ class DatabaseStateMachine:
                 if effects.statement_index:
                     self.watch.confirm(effects.statement_index)
                 self._stop_if_diverged()
-                if isinstance(effects.cut, RetryBatch):
-                    mode = effects.cut.mode
-                elif mode is Mode.SINGLE:
-                    mode = Mode.GUARDED
+                mode = _next_mode(mode, effects)
                 delay = FIRST_RETRY
             except RetryBatch as retry:
                 mode = retry.mode
