@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 
 from raftlog.apply.transactions import fragments
-from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.write_set import FORMAT, Upkeep, WriteSet, encode_write_set
 from raftlog.client import effects, freshness
@@ -41,8 +40,6 @@ class State(enum.Enum):
 
 class BaseTransaction(ABC):
     """The open transaction of one raw connection, which belongs to that connection's thread."""
-
-    applier: BaseApplier
 
     def __init__(self, log: TransactionLog, *, max_bytes: int) -> None:
         self.log = log

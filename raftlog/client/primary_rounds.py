@@ -5,8 +5,9 @@ As in read_rounds.py, callers that arrive together share one request to the node
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import lru_cache
+from typing import cast
 
 from raftlog.client import effects
 from raftlog.client.read_rounds import Confirmed, ReadRounds, _Request, current_rounds, not_confirmed
@@ -38,7 +39,7 @@ def confirm_primary(timeout: float) -> int:
     if rounds.is_alone():
         return 0
     try:
-        return _rounds_of(rounds.proposer).wait(timeout).up_to
+        return _rounds_of(cast(Hashable, rounds.proposer)).wait(timeout).up_to
     except ReadNotConfirmed as error:
         effects.note_failure(error)
         raise

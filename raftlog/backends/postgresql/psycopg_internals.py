@@ -149,4 +149,5 @@ def send_without_waiting(connection: psycopg.Connection[Any], sql: str) -> None:
 
 def fetch_results(connection: psycopg.Connection[Any]) -> list[PGresult]:
     """Wait for the message that is under way. An error of the server is returned as a result."""
-    return connection.wait(generators.execute(connection.pgconn))
+    results: list[PGresult] = connection.wait(generators.execute(connection.pgconn))
+    return results

@@ -23,8 +23,9 @@ from raftlog.apply.failures import describe_refusal, is_refusal
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
-from raftlog.apply.transactions.applier import BaseApplier, BaseEntry
+from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, sum_of
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import (
