@@ -5,14 +5,16 @@ from contextlib import closing
 
 import psycopg
 import pytest
-from psycopg.adapt import AdaptersMap
-from psycopg.pq import ExecStatus
+from psycopg.adapt import AdaptersMap, PyFormat
+from psycopg.pq import ExecStatus, Format
+from psycopg.types.json import Json
 
 from raftlog.backends.postgresql import psycopg_internals as internals
 from tests import services
 from tests.architecture.source import PACKAGE
 
 TEXT_OID = 25
+JSON_OID = 114
 
 
 def connect(connection_class=psycopg.Connection):
@@ -68,12 +70,10 @@ def test_a_cursor_repeats_a_query_with_other_adapters(connection):
 
 
 def test_renumbered_adapters_load_and_dump_a_type_under_its_new_oid():
-    adapters = internals.renumber_adapters(psycopg.adapters, {16: 99_999})
-    assert {16, 99_999} & set(internals.loader_oids(adapters)) == {99_999}
-    assert adapters.get_loader(99_999, psycopg.pq.Format.TEXT) is psycopg.adapters.get_loader(
-        16, psycopg.pq.Format.TEXT
-    )
-    assert adapters.get_dumper(bool, psycopg.adapt.PyFormat.TEXT).oid == 99_999
+    adapters = internals.renumber_adapters(psycopg.adapters, {JSON_OID: 99_999})
+    assert {JSON_OID, 99_999} & set(internals.loader_oids(adapters)) == {99_999}
+    assert adapters.get_loader(99_999, Format.TEXT) is psycopg.adapters.get_loader(JSON_OID, Format.TEXT)
+    assert adapters.get_dumper(Json, PyFormat.TEXT).oid == 99_999
 
 
 def test_a_named_cursor_that_is_gone_can_be_closed(connection):
