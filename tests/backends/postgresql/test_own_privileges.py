@@ -49,7 +49,7 @@ def names(cluster, sql):
 
 def test_every_security_definer_function_has_a_fixed_path_that_ends_in_pg_temp(cluster):
     definers = "SELECT proname FROM pg_proc WHERE pronamespace = 'raftlog'::regnamespace AND prosecdef"
-    assert "enter" in names(cluster, definers)
+    assert "await_applied" in names(cluster, definers)
     assert not names(cluster, f"{definers} AND NOT 'search_path=pg_catalog, pg_temp' = ANY (proconfig)")
 
 
@@ -58,7 +58,7 @@ def test_other_roles_have_only_the_privileges_that_a_transaction_needs(cluster):
     assert names(cluster, f"{functions} AND pronamespace = 'raftlog'::regnamespace AND prosecdef") == {
         "admit",
         "await_release",
-        "enter",
+        "await_applied",
         "mark",
         "probe",
         "require_open",
