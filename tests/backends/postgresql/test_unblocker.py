@@ -83,7 +83,7 @@ def test_a_reader_that_is_not_raftlogs_gets_the_delay_of_a_standby(sql, waited, 
             "exempts_readers": True,
             "pid": applying_pid,
         }
-        [blocker] = wait_until(lambda: watcher.execute(unblocking._UNBLOCK, arguments).fetchall())
+        [blocker] = wait_until(lambda: watcher.execute(unblocking._SQL["terminate_blockers"], arguments).fetchall())
         assert (blocker[0], not blocker[-1]) == (pid, is_exempt)
         with suppress(psycopg.OperationalError):
             reader.execute("COMMIT")
