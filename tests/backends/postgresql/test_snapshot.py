@@ -11,12 +11,13 @@ import psycopg
 import pytest
 from django.db import connections, transaction
 
+from raftlog.apply.administration import administration_of
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.postgresql.snapshot import database as module
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import SnapshotError
 from raftlog.exceptions.database import TransactionConflict
-from raftlog.operations.backup import adopt, empty
+from raftlog.operations.backup import adopt
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
@@ -401,7 +402,7 @@ def test_the_nodes_connections_write_although_the_projects_are_read_only(databas
     module.vacuum(ALIAS, lambda done, total: None)
     adopt._drop_own_tables(ALIAS)
     adopt._migrate_own_apps(ALIAS)
-    assert empty._drop_everything(ALIAS, tmp_path / "dump")
+    assert administration_of(database.connection).move_aside(tmp_path / "data", "now")
 
 
 def test_a_dump_is_private_whatever_the_umask(database, tmp_path):
