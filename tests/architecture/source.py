@@ -10,13 +10,12 @@ PACKAGE = ROOT / "raftlog"
 
 
 def statements(tree: ast.Module) -> Iterator[ast.AST]:
-    """The module and its statements at any depth, except those that only type checkers see."""
+    """The module and its statements at any depth, including those that only type checkers see."""
     waiting: list[ast.AST] = [tree]
     while waiting:
         node = waiting.pop()
         yield node
-        is_for_types = isinstance(node, ast.If) and ast.unparse(node.test).endswith("TYPE_CHECKING")
-        for part in ("orelse",) if is_for_types else ("body", "handlers", "cases", "orelse", "finalbody"):
+        for part in ("body", "handlers", "cases", "orelse", "finalbody"):
             waiting += getattr(node, part, ())
 
 

@@ -129,10 +129,10 @@ def test_a_planted_violation_is_found(part, name):
     assert violations(part, {name})
 
 
-def test_imports_for_type_checkers_may_point_anywhere(tmp_path):
+def test_imports_for_type_checkers_count_too(tmp_path):
     path = tmp_path / "module.py"
     path.write_text("if TYPE_CHECKING:\n    import typed\nelse:\n    import untyped\nif other:\n    import loaded")
-    assert imported_names(path) == {"untyped", "loaded"}
+    assert imported_names(path) == {"typed", "untyped", "loaded"}
 
 
 @pytest.mark.parametrize("part", ["raft.consensus", "raft.log", "raft.server"])
@@ -166,7 +166,7 @@ def is_public(name: str, allowed: set[str]) -> bool:
 
 
 def imported_modules(path: Path, known: dict[str, Path]) -> Iterator[str]:
-    """Modules of the package that this one imports. Imports inside functions count, too."""
+    """Modules of the package that this one imports. Imports inside functions or under TYPE_CHECKING count, too."""
     for node in imports(path):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names if alias.name in known)
