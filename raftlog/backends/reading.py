@@ -63,7 +63,7 @@ class BaseSnapshot(ABC):
     def last_written(self, table: str, key: list[Any]) -> int:
         return self._versions.newest_row(table.removesuffix(COMPUTED), [tuple(key)])
 
-    def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
+    def virtual_table_contents(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Yield each virtual table's name, its contents, and whether it passes its module's integrity check."""
         return iter(())
 

@@ -145,9 +145,9 @@ class StepBuilder:
         self.changes_anything = True
         last = self.steps[-1] if self.steps else None
         if isinstance(last, VirtualWrite) and (last.sql, last.settings) == (change.sql, change.settings):
-            last.runs += change.runs
+            last.parameter_sets += change.parameter_sets
             return
-        self.steps.append(VirtualWrite(change.table, change.sql, list(change.runs), change.settings))
+        self.steps.append(VirtualWrite(change.table, change.sql, list(change.parameter_sets), change.settings))
         self._name_table(change.table)
 
     def table(self, number: int) -> int:

@@ -122,11 +122,18 @@ def _values_of(step: Any) -> Iterator[Any]:
             yield from step.parameters
         case steps.Addition():
             yield from chain(step.parameters, step.added.values(), step.assigned.values())
-        case steps.VirtualWrite() | steps.Replay():
-            for run in step.runs if isinstance(step, steps.VirtualWrite) else [step.parameters]:
-                yield from run.values() if isinstance(run, dict) else run if isinstance(run, list) else [run]
+        case steps.VirtualWrite():
+            yield from chain(*map(_parameter_values, step.parameter_sets))
+        case steps.Replay():
+            yield from _parameter_values(step.parameters)
         case _:
             yield from (value for value in msgspec.structs.astuple(step) if isinstance(value, int))
+
+
+def _parameter_values(parameters: Any) -> Iterable[Any]:
+    if isinstance(parameters, dict):
+        return parameters.values()
+    return parameters if isinstance(parameters, list) else [parameters]
 
 
 def _fits(step: Any, table_schema: TableSchema, write_set: WriteSet) -> bool:

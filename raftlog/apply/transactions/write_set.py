@@ -111,11 +111,11 @@ class Checksum(msgspec.Struct, array_like=True, frozen=True, tag=10):
 
 
 class VirtualWrite(msgspec.Struct, array_like=True, tag=6):
-    """A statement that writes to a virtual table. Every node runs it once for each item of `runs`."""
+    """A statement that writes to a virtual table. Every node runs it once for each set of parameters."""
 
     table: str
     sql: str
-    runs: list[Any]  # parameters
+    parameter_sets: list[Any]
     settings: dict[str, str] = {}  # as in Statement
 
 

@@ -85,7 +85,7 @@ class Snapshot(BaseSnapshot):
         assert row is not None
         return row[0]
 
-    def kept(self) -> dict[str, bytes]:
+    def stored_fingerprints(self) -> dict[str, bytes]:
         if not self._has_versions:
             return {}
         return {name: versions.fingerprint for name, versions in self._versions.tables().items()}

@@ -48,7 +48,7 @@ class Snapshot(Protocol):
     def applied_index(self) -> int:
         """The last entry applied in this view. Raises a driver error if the database was never replicated."""
 
-    def kept(self) -> dict[str, bytes]:
+    def stored_fingerprints(self) -> dict[str, bytes]:
         """Table -> the sum of its row hashes, as maintained by the apply thread. It is partial if unhashed."""
 
     def versions(self, table: str) -> TableVersions: ...
@@ -68,7 +68,7 @@ class Snapshot(Protocol):
 
     def image(self, table: str, key: list[Any]) -> list[Any] | None: ...
 
-    def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
+    def virtual_table_contents(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Yield each table that hosts maintain locally, its contents, and whether it is intact."""
 
     def computing_tables(self) -> list[str]:
@@ -199,7 +199,7 @@ def remainders(
     """Yield (table, applied index, remainder) for each of `tables`, or for all."""
     if not tables:
         with reader.snapshot() as snapshot:
-            kept = snapshot.kept()
+            kept = snapshot.stored_fingerprints()
             tables = sorted({*snapshot.tables(), *kept}) if kept else []
     for name in tables:
         while True:
@@ -453,7 +453,7 @@ class Diagnoser:
         if self._reader is None:
             return False
         with self._reader.snapshot() as snapshot:
-            kept = [table for table in snapshot.kept() if table in tables]
+            kept = [table for table in snapshot.stored_fingerprints() if table in tables]
         with suppress(ScanEnded):
             return bool(kept) and any(found.is_edit for *_, found in remainders(self._reader, self._check_time, kept))
         return False

@@ -140,7 +140,7 @@ class Digest(threading.Thread):
 
     def _hash(self) -> None:
         snapshot = self._reader.pin()
-        self.index, kept = snapshot.applied_index, snapshot.kept()
+        self.index, kept = snapshot.applied_index, snapshot.stored_fingerprints()
         for table in sorted({*snapshot.tables(), *kept} & {*self._tables} if self._tables else snapshot.tables()):
             rows, total = sum_rows(self._reader.snapshot, table, on_chunk=self._count)
             self.found[table] = {"rows": rows, "sum": total, "kept": kept.get(table)}
@@ -148,7 +148,7 @@ class Digest(threading.Thread):
                 if table in kept and (versions := snapshot.versions(table)).unhashed:
                     self.found[table] |= {"kept": None, "remainder": versions.remainder(total)}
         with self._reader.snapshot() as snapshot:
-            for table, answers, is_whole in snapshot.answers():
+            for table, answers, is_whole in snapshot.virtual_table_contents():
                 if not self._tables or table in self._tables:
                     total = sum_of(self._with_rests(answers))
                     self.found[table] = {"rows": 0, "sum": total, "kept": total if is_whole else DAMAGED}

@@ -78,7 +78,7 @@ def test_a_digest_reads_every_row_and_agrees_with_the_sums_that_apply_keeps(two)
     pinned = digest.PinnedReader(here.reader)
     snapshot = pinned.pin()
     here.raw.execute("DELETE FROM parent WHERE id > 20")
-    kept = snapshot.kept()
+    kept = snapshot.stored_fingerprints()
     for table, rows in (("parent", 50), ("pair", 50), ("plain", 30)):
         assert divergence.sum_rows(pinned.snapshot, table) == (rows, kept[table])
         whole = {"table": table, "after": None, "upto": None}

@@ -280,9 +280,9 @@ def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
     snapshot = Mock(
         stale_indexes=lambda pause: {},
         computing_tables=list,
-        **{"tables.return_value": ["t"], "images.return_value": [], "answers.return_value": []},
+        **{"tables.return_value": ["t"], "images.return_value": [], "virtual_table_contents.return_value": []},
     )
-    snapshot.kept.return_value = {}
+    snapshot.stored_fingerprints.return_value = {}
     digest = Digest(PinnedReader(FakeReader(snapshot)), ["t", "typo"], "")
     digest._asked_at = float("-inf")  # so that it ends at once
     digest.run()

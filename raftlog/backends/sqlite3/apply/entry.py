@@ -317,7 +317,7 @@ class TransactionEntry(BaseEntry):
 
     def _write_virtual_table(self, step: VirtualWrite) -> None:
         with pragmas_set(self.cursor, step.settings):
-            for parameters in step.runs:
+            for parameters in step.parameter_sets:
                 self.cursor.execute(step.sql, parameters).fetchall()
         self.changes.add_virtual_write(step.table)
 

@@ -62,7 +62,7 @@ class Snapshot(BaseSnapshot):
         index: int = self._connection.execute("SELECT applied_index FROM raftlog_appliedindex").fetchone()[0]
         return index
 
-    def kept(self) -> dict[str, bytes]:
+    def stored_fingerprints(self) -> dict[str, bytes]:
         has_tables = "SELECT 1 FROM sqlite_master WHERE name = 'raftlog_tables'"
         if not self._connection.execute(has_tables).fetchall():
             return {}
@@ -80,7 +80,7 @@ class Snapshot(BaseSnapshot):
     def tables(self) -> list[str]:
         return [table_schema.name for table_schema in self._schema.supported_tables()]
 
-    def answers(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
+    def virtual_table_contents(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         run, virtual_tables = self._connection.execute, self._schema.virtual_tables
         for name in sorted(virtual_tables.modules):
             if has_own_content(virtual_tables, name):

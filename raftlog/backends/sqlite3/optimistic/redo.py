@@ -70,7 +70,7 @@ def _run_step(cursor: sqlite3.Cursor, step: Captured, schema: Schema) -> None:
     if isinstance(step, SequenceSet):
         set_counter(cursor, step.table, step.value)
     elif isinstance(step, VirtualWrite):
-        for parameters in step.runs:
+        for parameters in step.parameter_sets:
             cursor.execute(step.sql, parameters)
     else:
         assert isinstance(step, Addition), "a schema change was paused: this is a bug in raftlog"
