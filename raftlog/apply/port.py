@@ -200,7 +200,7 @@ class BackendPort:
         """Return the parameters that replace those of DATABASES on the node's own connections."""
         return {}
 
-    def site_role(self, raw: Any) -> str:
+    def project_role(self, raw: Any) -> str:
         """PostgreSQL: return the role under which the project's statements run. `raw` is a connection of the node."""
         raise NotImplementedError
 

@@ -53,7 +53,7 @@ class BaseTransaction(ABC):
         # The bytes by which statements that every host replays have enlarged the database, if the backend can tell.
         self.growth = 0
         # Why the state is DEAD, or None in any other state.
-        self._death: Exception | None = None
+        self._fatal_error: Exception | None = None
         self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _abandon() clears it
 
     @abstractmethod
@@ -97,22 +97,22 @@ class BaseTransaction(ABC):
     # Aborted transactions
 
     def raise_if_dead(self) -> None:
-        if self._death is not None:
-            effects.note_error(self._death)
-            raise type(self._death)(*self._death.args)
+        if self._fatal_error is not None:
+            effects.note_error(self._fatal_error)
+            raise type(self._fatal_error)(*self._fatal_error.args)
 
-    def die(self, death: Exception) -> None:
-        """Roll back now, and make every statement raise `death` until the outermost block exits."""
+    def die(self, fatal_error: Exception) -> None:
+        """Roll back now, and make every statement raise `fatal_error` until the outermost block exits."""
         self._abandon()
         self.state = State.DEAD
-        self._death = death
+        self._fatal_error = fatal_error
 
     def _end_dead(self) -> None:
-        death = self._death
+        fatal_error = self._fatal_error
         self._abandon()
-        if death is not None:
-            effects.note_error(death)
-            raise death
+        if fatal_error is not None:
+            effects.note_error(fatal_error)
+            raise fatal_error
 
     # Statistics (rule: upkeep)
 

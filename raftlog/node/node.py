@@ -135,7 +135,7 @@ class Node:
         # The commands that each member can apply. None until start(), or if the state machine has no commands.
         self._known_commands: KnownCommands | None = None
         self._features: Features | None = None  # likewise
-        self._keeper: Any = None  # the PrimaryKeeper, on PostgreSQL
+        self._supervisor: Any = None  # the PrimarySupervisor, on PostgreSQL
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
         # The event thread's queue: Raft events, and lists of members' commands to save. None ends the thread.
         self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
@@ -199,8 +199,8 @@ class Node:
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Transfer leadership, answer waiting callers, stop all threads, and close the data directory."""
-        if self._keeper is not None and not self.failed.is_set():
-            self._keeper.hand_over(timeout / 2)
+        if self._supervisor is not None and not self.failed.is_set():
+            self._supervisor.hand_over(timeout / 2)
         for component in self.components:
             component.ask_to_stop()
         self._peers.close()  # so that no component waits for an answer
@@ -403,18 +403,18 @@ class Node:
     def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
         from raftlog.backends.postgresql.primary.command_runner import CommandRunner  # these need psycopg
         from raftlog.backends.postgresql.primary.health import PrimaryProbe
-        from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
         from raftlog.backends.postgresql.primary.review import PrimaryReview
+        from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
 
         machine.progress = PrimaryProgress(service.state)
         service.state.proposals.needs_only_primary = partial(has_flags, NEEDS_ONLY_PRIMARY)
         service.state.apply_pace.is_urgent = partial(has_flags, HAS_NOTIFICATIONS | CHANGES_PRIMARY)
-        self._keeper = PrimaryKeeper(self.settings, service, self._peers.ask)
-        runner = CommandRunner(self.settings, service, self._keeper)
-        machine.on_queued = self._keeper.on_change = runner.wake
-        yield from (self._keeper, runner)
-        yield PrimaryProbe(self.settings, service, self._keeper, self._ask_member)
-        yield PrimaryReview(service, self._keeper, self._ask_member)
+        self._supervisor = PrimarySupervisor(self.settings, service, self._peers.ask)
+        runner = CommandRunner(self.settings, service, self._supervisor)
+        machine.on_queued = self._supervisor.on_change = runner.wake
+        yield from (self._supervisor, runner)
+        yield PrimaryProbe(self.settings, service, self._supervisor, self._ask_member)
+        yield PrimaryReview(service, self._supervisor, self._ask_member)
 
     def _ask_member(self, node_id: str, name: str, arguments: dict[str, Any], timeout: float) -> Any:
         """Send a request to a peer or, without a connection and a timeout, to one of this node's components."""
@@ -473,8 +473,8 @@ class Node:
                 self._save_members(event)
                 continue
             self.history.note_event(event)
-            if self._keeper is not None:
-                self._keeper.wake()
+            if self._supervisor is not None:
+                self._supervisor.wake()
             if isinstance(event, ConfigurationChanged):
                 with contextlib.suppress(OSError):
                     markers.note_voters(self._storage, self.service.state.raft)

@@ -61,7 +61,7 @@ class BaseApplier(ABC):
         self.schema = schema
         self.rows = rows
         self.versions = versions
-        self.fragments = FragmentStore(cursor, versions.own, versions.placeholder, **reading)
+        self.fragments = FragmentStore(cursor, versions.schema_prefix, versions.placeholder, **reading)
         self.log_time = 0  # that of the entry, if a node applies it. The backend's port sets it
         # These describe the last entry (see the methods of TransactionPort). apply() sets them.
         # On SQLite, a command also sets `effects`. The backend's port clears it.

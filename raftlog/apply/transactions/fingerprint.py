@@ -34,18 +34,18 @@ class Remainder(NamedTuple):
 Unhashed = dict[str, tuple[int, bytes | None]]
 
 
-def row_number(row: Sequence[Any]) -> int:
+def row_hash_as_int(row: Sequence[Any]) -> int:
     """Return a row's hash as the number that it adds to its table's fingerprint."""
     return int.from_bytes(row_hash(row), "big")
 
 
 def as_sum(total: int) -> bytes:
-    """Convert a sum of row numbers to the form in which it is stored and compared."""
+    """Convert a sum of row hashes to the form in which it is stored and compared."""
     return (total % MODULUS).to_bytes(HASH_BYTES, "big")
 
 
 def sum_of(rows: Iterable[Sequence[Any]]) -> bytes:
-    return as_sum(sum(map(row_number, rows)))
+    return as_sum(sum(map(row_hash_as_int, rows)))
 
 
 def add(fingerprint: bytes, difference: int) -> bytes:

@@ -100,9 +100,9 @@ def discard(stream: bytes) -> WriteSet:
 class FragmentStore:
     """The table `raftlog_fragments`, inside the transaction of an applier's cursor."""
 
-    def __init__(self, cursor: Any, own: str, placeholder: str, **options: Any) -> None:
+    def __init__(self, cursor: Any, schema_prefix: str, placeholder: str, **options: Any) -> None:
         self._cursor = cursor
-        self._table = f"{own}raftlog_fragments"
+        self._table = f"{schema_prefix}raftlog_fragments"
         self._placeholder = placeholder
         self._options = options  # for cursor.execute() when it reads fragments
 

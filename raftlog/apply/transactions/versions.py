@@ -102,7 +102,7 @@ class BaseVersions(ABC):
 
     vendor: str
     placeholder: str
-    own: str  # the prefix for the names of raftlog's tables
+    schema_prefix: str  # qualifies the names of raftlog's tables, such as "main."
     current_row = ""  # applied.CURRENT_ROW, where the database needs it
     row_tables: tuple[str, ...] = ()  # the statements that create the checkpoint of row versions, if rows have any
 
@@ -123,7 +123,9 @@ class BaseVersions(ABC):
         """Create any missing tables. If they are new, `fingerprints` is called for the rows that already exist."""
         for statement in (*ROW, _TABLE_VERSIONS, *self.row_tables):
             self._cursor.execute(statement.format(**dialect_of(self.vendor)))
-        sql = f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
+        sql = (
+            f"UPDATE {self.schema_prefix}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
+        )
         if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
             found = [(name, *TableVersions(0, 0, 0, of)) for name, of in fingerprints().items() if of != EMPTY]
             self._store_tables(found)
@@ -244,12 +246,14 @@ class BaseVersions(ABC):
 
     def write(self, encoded: bytes) -> None:
         """Store the result of close(), for callers that have no node to write the whole metadata row."""
-        self._cursor.execute(f"UPDATE {self.own}raftlog_appliedindex SET versions = {self.placeholder}", [encoded])
+        self._cursor.execute(
+            f"UPDATE {self.schema_prefix}raftlog_appliedindex SET versions = {self.placeholder}", [encoded]
+        )
 
     # Statements
 
     def _rows(self, sql: str, *parameters: object) -> Any:
-        return self._cursor.execute(sql.format(self.own), parameters).fetchall()
+        return self._cursor.execute(sql.format(self.schema_prefix), parameters).fetchall()
 
     def _metadata(self, column: str) -> Any:
         return self._rows(f"SELECT {column} FROM {{}}raftlog_appliedindex {self.current_row}")[0][0]

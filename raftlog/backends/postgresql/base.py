@@ -27,12 +27,12 @@ from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.replication import replication_for
 from raftlog.backends.postgresql.schema.ownership import assign_own_objects
 from raftlog.backends.postgresql.schema.setup import SessionInfo, describe_session
-from raftlog.backends.postgresql.sessions.pooling import (
+from raftlog.backends.postgresql.sessions.connection_parameters import (
     NEEDS_DIRECT,
     direct_parameters,
     is_node_thread,
     node_parameters,
-    site_role,
+    project_role,
 )
 from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
@@ -52,7 +52,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self._is_direct = is_node_thread()  # whether it bypasses pools (sessions/pooling.py)
+        self._is_direct = is_node_thread()  # whether it bypasses pools (sessions/connection_parameters.py)
         self._has_node_role = False  # whether it logs in as the node's own role, to apply the log
 
     def get_connection_params(self) -> dict[str, Any]:
@@ -240,13 +240,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _assign_own_objects(self) -> None:
         if self._has_node_role:
             with self.wrap_database_errors, self.local_transaction.internal():
-                assign_own_objects(self.local_transaction.local.cursor, self.site_role(self.connection))
+                assign_own_objects(self.local_transaction.local.cursor, self.project_role(self.connection))
 
     def node_parameters(self) -> dict[str, Any]:
         return node_parameters()
 
-    def site_role(self, raw: psycopg.Connection[Any]) -> str:
-        return site_role(self.alias, raw.info.user)
+    def project_role(self, raw: psycopg.Connection[Any]) -> str:
+        return project_role(self.alias, raw.info.user)
 
     def pooler_problem(self) -> str:
         site_session = self._describe_session({})

@@ -73,7 +73,7 @@ class StatementInterceptor:
             current = transaction.current
             if current.effects.in_session:
                 current.session.assume(current.effects.in_session & OUTLASTS_ROLLBACK)
-            if info.word in upkeep.WORDS:
+            if info.word in upkeep.COMMAND_KEYWORDS:
                 upkeep.after_statement(transaction, call.merged_sql())
 
     @contextmanager

@@ -12,7 +12,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.rows import tuple_row
 
-from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields, record
 from raftlog.backends.postgresql.primary.gate import begin_consistent, has_interrupted_commit
@@ -67,7 +67,7 @@ class Snapshot(BaseSnapshot):
     _versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor[Any], schema: Schema) -> None:
-        super().__init__(schema, Versions(Pipeline(cursor.connection), schema.project_schema))
+        super().__init__(schema, Versions(BatchingCursor(cursor.connection), schema.project_schema))
         self._cursor = cursor
         self._has_versions = self._value("SELECT to_regclass(%s) IS NOT NULL", schema.sql_name("raftlog_tables"))
         if self._has_versions:
@@ -77,7 +77,7 @@ class Snapshot(BaseSnapshot):
 
     @property
     def applied_index(self) -> int:
-        index: int = self._value(f"SELECT applied_index FROM {self._versions.own}raftlog_appliedindex")
+        index: int = self._value(f"SELECT applied_index FROM {self._versions.schema_prefix}raftlog_appliedindex")
         return index
 
     def _value(self, sql: str, *parameters: object) -> Any:

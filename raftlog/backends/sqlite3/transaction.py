@@ -438,7 +438,7 @@ class Transaction(BaseTransaction):
 
     def _reset(self) -> None:
         self.state = State.IDLE
-        self._death = None
+        self._fatal_error = None
         self._upkeep.clear()
         self.savepoints.open.clear()
         self.authorizer.modules.clear()

@@ -22,7 +22,7 @@ from raftlog.apply.transactions.table_schema import OWN_TABLES, ForeignKey, Unsu
 from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
 from raftlog.backends.sqlite3.apply.counters import read_counters
 from raftlog.backends.sqlite3.autocommit import run_in_autocommit
-from raftlog.backends.sqlite3.capture.proof import run_with_proof
+from raftlog.backends.sqlite3.capture.proof import run_with_checksum
 from raftlog.backends.sqlite3.capture.sink import ManyRows
 from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
 from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
@@ -273,7 +273,7 @@ class Writer:
                     return False
                 if keys := self._keys_at_risk(step):
                     step = replace(step, selection=None)  # checking them needs each row, which a proof by keys skips
-                proof = run_with_proof(transaction.cursor, capture.schema, step, keys)
+                proof = run_with_checksum(transaction.cursor, capture.schema, step, keys)
                 cursor.set_replayed_count(proof.rows)
                 self.changed_rows = proof.rows
         except sqlite3.Error as error:

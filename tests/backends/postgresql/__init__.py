@@ -283,9 +283,9 @@ class Cluster:
 
     def describe_roles(self) -> dict[str, roles.ServerRoles | None]:
         """Stand in for the nodes' answers."""
-        site_role = self.hosts[0].connection.settings_dict["USER"]
+        project_role = self.hosts[0].connection.settings_dict["USER"]
         with self.lock:
-            return {host.node_id: roles.read_roles(host.replica.connection, site_role) for host in self.hosts}
+            return {host.node_id: roles.read_roles(host.replica.connection, project_role) for host in self.hosts}
 
     def append(self, step, flags: int = 0) -> None:
         """Append an entry as a node does, and have all hosts apply it."""

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
-from raftlog.backends.postgresql.sessions import pooling
+from raftlog.backends.postgresql.sessions import connection_parameters
 from raftlog.backends.postgresql.snapshot.database import run_upkeep
 from raftlog.exceptions import SnapshotError
 from raftlog.operations.backup.adopt import refuse_unreplicable
@@ -55,7 +55,7 @@ def host(django_db_blocker, monkeypatch):
     services.program("pg_dump")
     with django_db_blocker.unblock(), ordinary_roles(1) as (names, (settings,), (admin,)):
         node = SimpleNamespace(direct_connection=f"user={names.node}")
-        monkeypatch.setattr(pooling, "load_settings", lambda: node)
+        monkeypatch.setattr(connection_parameters, "load_settings", lambda: node)
         log = postgresql.NodeLike()  # so that the node's role is used
         admin.execute(SCHEMA.format(**vars(names)))
         with closing(postgresql.Running(ALIAS, settings, log)) as database:

@@ -28,7 +28,7 @@ def test_a_role_that_may_not_cancel_tries_again(caplog):
                 reader = threading.Thread(target=small.execute, args=("SELECT * FROM locked",))
                 with owner.transaction():
                     owner.execute("LOCK TABLE locked")
-                    unblocker.begun()
+                    unblocker.on_begin()
                     reader.start()
                     wait_until(lambda: "cannot terminate a transaction that blocks the log" in caplog.text)
                 reader.join(30)
@@ -47,7 +47,7 @@ def test_a_process_is_terminated_only_after_it_has_blocked_one_transaction_for_l
 
     def pauses():
         for _ in range(2):
-            unblocker.begun()
+            unblocker.on_begin()
             for _ in range(4):  # the first time, it only notices the transaction
                 now[0] += BLOCKING_TIMEOUT * 0.6
                 yield False

@@ -51,14 +51,14 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
 )
 from raftlog.backends.postgresql.apply import check_constraints, confinement
+from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
-from raftlog.backends.postgresql.apply.pipeline import Pipeline
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
-from raftlog.backends.postgresql.capture.proof import run_proved
+from raftlog.backends.postgresql.capture.proof import run_with_checksum
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.primary.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.schema.rows import TableRows
@@ -78,13 +78,13 @@ _decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
 class TransactionApplier(BaseApplier):
     """The BaseApplier for PostgreSQL."""
 
-    cursor: Pipeline
+    cursor: BatchingCursor
     schema: Schema
     rows: TableRows
     versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor, project_schema: str) -> None:
-        cursor = Pipeline(cursor.connection)
+        cursor = BatchingCursor(cursor.connection)
         schema = Schema(cursor, project_schema)
         super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema), binary=True)
         self.settings = SessionSettings(cursor, schema)
@@ -109,7 +109,7 @@ class TransactionApplier(BaseApplier):
         self.schema.forget()
 
     def _scan(self) -> dict[str, bytes]:
-        self.begun()
+        self.on_begin()
         self.settings.set_for_transaction()
         return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
 
@@ -183,11 +183,11 @@ class TransactionApplier(BaseApplier):
 
     def end_pipelining(self) -> None:
         if self.settings.are_in_session:
-            self.begun()
+            self.on_begin()
             self.cursor.deallocate()
             self.settings.reset_session()
 
-    def begun(self) -> None:
+    def on_begin(self) -> None:
         """Call this at the start of a transaction that is not pipelined."""
         self.notified.clear()
         self.versions.forget()
@@ -225,7 +225,7 @@ class TransactionApplier(BaseApplier):
     @contextmanager
     def transaction_for(self, write_set: WriteSet) -> Iterator[None]:
         with transaction_block(self.cursor, BEGIN_APPLY):
-            self.begun()
+            self.on_begin()
             yield
 
 
@@ -268,7 +268,7 @@ class TransactionEntry(BaseEntry):
         if origin.gid in recent.aborted:
             raise Refused(ApplyStatus.ABORTED, "the transaction was rolled back, because its commit took too long")
         if origin.command is not None:
-            sql = f"DELETE FROM {self.versions.own}raftlog_commands WHERE key = %s"
+            sql = f"DELETE FROM {self.versions.schema_prefix}raftlog_commands WHERE key = %s"
             if not self.cursor.execute(sql.encode(), [origin.command.header[KEY]]).rowcount:
                 raise Refused(ApplyStatus.DUPLICATE_COMMAND, "its command has run already")
         self.is_certified = True
@@ -367,11 +367,11 @@ class TransactionEntry(BaseEntry):
     def _replay(self, step: Replay) -> None:
         if (table_schema := self.schema.find(step.table)) is None:
             raise Refused(ApplyStatus.CONFLICT, f"table {step.table} is missing", (step.table, ()))
-        check_constraints.write_rows(self.cursor, table_schema.oid, partial(self._run_with_proof, table_schema, step))
+        check_constraints.write_rows(self.cursor, table_schema.oid, partial(self._run_and_verify, table_schema, step))
 
-    def _run_with_proof(self, table_schema: PostgreSQLTable, step: Replay) -> None:
+    def _run_and_verify(self, table_schema: PostgreSQLTable, step: Replay) -> None:
         self.applier.settings.switch_to_origin(step.settings)
-        proof = run_proved(self.cursor, table_schema, step)
+        proof = run_with_checksum(self.cursor, table_schema, step)
         self.applier.settings.switch_back()
         if proof != (step.count, step.checksum):
             reason = f"a statement changes other rows of table {step.table} than it did on the primary"

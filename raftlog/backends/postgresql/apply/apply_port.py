@@ -18,7 +18,7 @@ from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.write_set import CommandResult, Notifications, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply import queued_commands
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
-from raftlog.backends.postgresql.apply.pipeline import MetadataCursor
+from raftlog.backends.postgresql.apply.batching_cursor import MetadataCursor
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.interceptor import ApplyingInterceptor, StatementInterceptor
 from raftlog.backends.postgresql.schema.concurrent_index import rule_out_unfinished
@@ -87,13 +87,13 @@ class ApplyPort(TransactionPort):
     def _pipelined(self) -> Iterator[MetadataCursor]:
         unblocker = self._transaction.unblocker
         if unblocker is not None:
-            unblocker.begun()
+            unblocker.on_begin()
         try:
             with self._transaction.internal(), self.applier.pipelined():
                 yield MetadataCursor(self.applier.cursor)
         finally:
             if unblocker is not None:
-                unblocker.ended()
+                unblocker.on_end()
 
     def end_short_transactions(self) -> None:
         with self._transaction.internal():

@@ -4,7 +4,7 @@ No trigger fires and no foreign key is checked where rows are repeated, so the o
 Within a table, inserts can precede updates of different rows that change no unique column. Any other step is
 written after what has been collected for its table.
 
-This runs in the connection's thread, inside Pipeline.transaction().
+This runs in the connection's thread, inside BatchingCursor.transaction().
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates
-from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.row_writer import RowWriter, carries_old_rows
 from raftlog.backends.postgresql.capture import sequences
 from raftlog.backends.postgresql.schema.rows import TableRows
@@ -38,7 +38,7 @@ class _TableSteps:
 class MergedSteps:
     """What one transaction has yet to write. Call flush() before it commits, and before the search path changes."""
 
-    def __init__(self, cursor: Pipeline, rows: TableRows) -> None:
+    def __init__(self, cursor: BatchingCursor, rows: TableRows) -> None:
         self._cursor = cursor
         self._rows = rows
         self._tables: dict[PostgreSQLTable, _TableSteps] = {}

@@ -11,7 +11,7 @@ from typing import Any
 
 from raftlog.apply.transactions.certify import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash
-from raftlog.backends.postgresql.apply.pipeline import CHANGES_A_ROW, Pipeline
+from raftlog.backends.postgresql.apply.batching_cursor import CHANGES_A_ROW, BatchingCursor
 from raftlog.backends.postgresql.capture.row_text import Image, record
 from raftlog.backends.postgresql.schema import row_sql
 from raftlog.backends.postgresql.schema.rows import StoredRow, TableRows
@@ -29,7 +29,7 @@ def carries_old_rows(table: PostgreSQLTable, step: Updates | Deletes) -> bool:
 class RowWriter:
     """Writes to one table. `may_differ` is for a schema entry, whose computed values are only adopted at its end."""
 
-    def __init__(self, cursor: Pipeline, rows: TableRows, table: PostgreSQLTable, *, may_differ: bool) -> None:
+    def __init__(self, cursor: BatchingCursor, rows: TableRows, table: PostgreSQLTable, *, may_differ: bool) -> None:
         self._cursor = cursor
         self._rows = rows
         self._table = table

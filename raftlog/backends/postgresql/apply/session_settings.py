@@ -1,6 +1,6 @@
 """The settings of the session that applies entries: no triggers, no capture, and rows as canonical text.
 
-A transaction normally sets them with SET LOCAL. Between transactions that are sent as one message (pipeline.py), they
+A transaction normally sets them with SET LOCAL. Between transactions that are sent as one message (batching_cursor.py), they
 stay in the session instead.
 
 This runs in the connection's thread, without a lock.
@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
 from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
@@ -48,7 +48,7 @@ SELECT set_config('search_path', array_to_string(ARRAY(SELECT quote_ident(unnest
 class SessionSettings:
     """Remembers what is in effect, so that most entries need no statement for their settings."""
 
-    def __init__(self, cursor: Pipeline, schema: Schema) -> None:
+    def __init__(self, cursor: BatchingCursor, schema: Schema) -> None:
         self._cursor = cursor
         self._schema = schema
         # Whether the settings for entries are certainly in effect.

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.sessions.pooling import direct_parameters, has_pooler
+from raftlog.backends.postgresql.sessions.connection_parameters import direct_parameters, has_pooler
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -49,11 +49,11 @@ class Unblocker(threading.Thread):
         self.timeout = BLOCKING_TIMEOUT  # likewise, for that transaction
         self._exempts_readers = exempts_readers
 
-    def begun(self, timeout: float = BLOCKING_TIMEOUT) -> None:
+    def on_begin(self, timeout: float = BLOCKING_TIMEOUT) -> None:
         self._open = object()
         self.timeout = timeout
 
-    def ended(self) -> None:
+    def on_end(self) -> None:
         self._open = None
 
     def stop(self) -> None:
@@ -64,7 +64,7 @@ class Unblocker(threading.Thread):
         """Run the thread for the duration of one block."""
         self._exempts_readers = False
         self.start()
-        self.begun(0.0)
+        self.on_begin(0.0)
         try:
             yield
         finally:

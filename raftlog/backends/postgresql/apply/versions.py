@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions import versions
-from raftlog.backends.postgresql.apply.pipeline import Pipeline
+from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.schema.column_types import identifier
 
 # The columns of raftlog_tables after its key `name`, with their types.
@@ -24,15 +24,16 @@ class Versions(versions.BaseVersions):
     vendor = "postgresql"
     placeholder = "%s"
     current_row = CURRENT_ROW
-    _cursor: Pipeline
+    _cursor: BatchingCursor
 
-    def __init__(self, cursor: Pipeline, schema: str) -> None:
+    def __init__(self, cursor: BatchingCursor, schema: str) -> None:
         super().__init__(cursor)
-        self.own = f"{identifier(schema)}."
+        self.schema_prefix = f"{identifier(schema)}."
 
     def forget(self) -> None:
         super().forget()
-        self._checkpoint: dict[str, versions.TableVersions] | None = None  # raftlog_tables, once a pipeline has read it
+        # The rows of raftlog_tables, once a transaction that defers its statements has read them.
+        self._checkpoint: dict[str, versions.TableVersions] | None = None
 
     def _stored_table(self, name: str) -> versions.TableVersions:
         if not self._cursor.defers:
@@ -59,7 +60,7 @@ class Versions(versions.BaseVersions):
         arrays = ", ".join(f"%s::{column_type}[]" for column_type in ["text", *_COLUMNS.values()])
         assignments = ", ".join(f"{column} = excluded.{column}" for column in _COLUMNS)
         self._cursor.defer(
-            f"INSERT INTO {self.own}raftlog_tables SELECT * FROM unnest({arrays}) "
+            f"INSERT INTO {self.schema_prefix}raftlog_tables SELECT * FROM unnest({arrays}) "
             f"ON CONFLICT (name) DO UPDATE SET {assignments}",
             [list(column) for column in zip(*rows, strict=True)],
         )

@@ -10,7 +10,7 @@ from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
 
 
-def run_proved(cursor: psycopg.Cursor[Any], table_schema: PostgreSQLTable, step: Replay) -> tuple[int, int]:
+def run_with_checksum(cursor: psycopg.Cursor[Any], table_schema: PostgreSQLTable, step: Replay) -> tuple[int, int]:
     """Return the number of rows and their checksum. The session must have the step's settings."""
     row = f"ROW({', '.join(table_schema.names(step.columns))})::text"
     sql = (

@@ -18,7 +18,7 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql import psycopg_internals
-from raftlog.backends.postgresql.capture.proof import run_proved
+from raftlog.backends.postgresql.capture.proof import run_with_checksum
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
 from raftlog.backends.postgresql.execution.call import NO_RESULT, Call, raise_if_not_captured
@@ -141,7 +141,7 @@ def _replicate_as_sql(transaction: Transaction, call: Call) -> bool:
         return False
 
     with session.capture.paused():
-        count, checksum = run_proved(session.cursor, session.schema.table(step.table), step)
+        count, checksum = run_with_checksum(session.cursor, session.schema.table(step.table), step)
     session.capture.note(structs.replace(step, count=count, checksum=checksum))
 
     call.send(NO_RESULT, None)

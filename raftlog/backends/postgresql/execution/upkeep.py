@@ -9,7 +9,8 @@ from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.tokens import postgresql_tokens, without_comments
 
-WORDS = ("ANALYZE", "ANALYSE", "VACUUM")
+# The first keyword of each statement that this module handles.
+COMMAND_KEYWORDS = ("ANALYZE", "ANALYSE", "VACUUM")
 
 
 def after_statement(transaction: Transaction, sql: str) -> None:

@@ -22,7 +22,7 @@ from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.transactions.write_set import CommandResult
 from raftlog.backends.postgresql.apply import queued_commands
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
-from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
+from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.client.retry import retry
 from raftlog.client.server_log import ServerLog
@@ -50,11 +50,11 @@ _LOCK: Final = "SET LOCAL lock_timeout = 500; LOCK {} IN EXCLUSIVE MODE; SET LOC
 class CommandRunner(Component):
     """Only the `commands` thread uses the fields. Any thread may call wake()."""
 
-    def __init__(self, settings: Settings, service: RaftServer, keeper: PrimaryKeeper) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, supervisor: PrimarySupervisor) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias = settings.database
         self._service = service
-        self._keeper = keeper
+        self._supervisor = supervisor
         self._log = ServerLog(service, settings.proposal_timeout)
         self.add_thread("commands", self._main)
 
@@ -62,7 +62,9 @@ class CommandRunner(Component):
         connection: Any = connections[self._alias]
         while not self.stopping.is_set():
             try:
-                while self._keeper.is_primary and not self.stopping.is_set() and (entries := self._queued(connection)):
+                while (
+                    self._supervisor.is_primary and not self.stopping.is_set() and (entries := self._queued(connection))
+                ):
                     for entry in entries:
                         set_status(f"running the command of entry {entry.index}")
                         _run_until_committed(connection, entry)
@@ -150,7 +152,7 @@ def _begin(local_transaction: Transaction, *, locks_tables: bool) -> None:
         tables = ", ".join(map(schema.sql_name, schema.table_names())) if locks_tables else ""
         local_transaction.ensure_open(writes=True, modes="ISOLATION LEVEL REPEATABLE READ, READ WRITE")
         if local_transaction.unblocker is not None:
-            local_transaction.unblocker.begun()
+            local_transaction.unblocker.on_begin()
         if tables:
             local_transaction.execute_internally(_LOCK.format(tables))
 

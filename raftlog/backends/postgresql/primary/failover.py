@@ -13,7 +13,7 @@ import psycopg
 from psycopg import errors, pq
 from psycopg.conninfo import make_conninfo
 
-from raftlog.backends.postgresql.sessions.pooling import direct_parameters, parameters_for
+from raftlog.backends.postgresql.sessions.connection_parameters import direct_parameters, parameters_for
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 
 TIMEOUT: Final = 2  # seconds in which a running server accepts a connection, and then answers
@@ -24,12 +24,17 @@ _UPTIME: Final = "SELECT extract(epoch FROM now() - pg_postmaster_start_time()):
 
 
 def is_failover(
-    error: psycopg.Error, own: dict[str, Any], address: str, epoch: int, age: float, has_moved: Callable[[], bool]
+    error: psycopg.Error,
+    local_parameters: dict[str, Any],
+    address: str,
+    epoch: int,
+    age: float,
+    has_moved: Callable[[], bool],
 ) -> bool:
     """Return whether the server has stopped, is out of reach, or is no longer the primary of this epoch.
 
     Args:
-        own: The parameters of the connection to this host's server.
+        local_parameters: The parameters of the connection to this host's server.
         address: That of the lost session, as in Session.
         age: Seconds since the transaction began.
         has_moved: Asks the log for a new epoch. It decides if the server runs but refuses the connection.
@@ -38,7 +43,7 @@ def is_failover(
         return False
     if error.sqlstate == _ENDED_BY_CRASH:
         return True
-    parameters = parameters_for(own, address) if address else own | direct_parameters()
+    parameters = parameters_for(local_parameters, address) if address else local_parameters | direct_parameters()
     parameters |= {"connect_timeout": TIMEOUT, "cursor_factory": psycopg.Cursor, "row_factory": psycopg.rows.tuple_row}
     try:
         connection = WatchedConnection.connect(**parameters, autocommit=True)
@@ -54,9 +59,9 @@ def is_failover(
         connection.close()
 
 
-def is_down(own: dict[str, Any]) -> bool:
+def is_down(local_parameters: dict[str, Any]) -> bool:
     """Return whether this host's own server has stopped, given the parameters of a connection to it."""
-    return not _is_running(own | direct_parameters())
+    return not _is_running(local_parameters | direct_parameters())
 
 
 def _is_running(parameters: dict[str, Any]) -> bool:

@@ -62,7 +62,7 @@ _SQL: Final = load_sql(
 SCHEMA_CHANGES: Final = "SELECT setval('raftlog.schema_xid', pg_current_xact_id()::text::bigint)"
 
 
-def objects(project_schema: str) -> tuple[str, ...]:
+def create_statements(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's tables and functions. `project_schema` has the apply metadata."""
     names = (
         "markers_table",

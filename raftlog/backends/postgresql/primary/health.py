@@ -10,9 +10,9 @@ from typing import Any, Final
 from django.db import connections
 
 from raftlog.apply.transactions.write_set import Primary
-from raftlog.backends.postgresql.primary.keeper import PrimaryKeeper
 from raftlog.backends.postgresql.primary.probe import TIMEOUT, Failure, try_commit
-from raftlog.backends.postgresql.sessions import pooling
+from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
+from raftlog.backends.postgresql.sessions import connection_parameters
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
@@ -37,11 +37,11 @@ SURVEY_TIMEOUT: Final = TIMEOUT + 0.5  # seconds after which a probe that the le
 class PrimaryProbe(Component):
     """The `primary-probe` thread owns all fields, and others read them without a lock. `ask` also reaches this node."""
 
-    def __init__(self, settings: Settings, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, supervisor: PrimarySupervisor, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias = settings.database
         self._state = service.state
-        self._keeper = keeper
+        self._supervisor = supervisor
         self._ask = ask
         # What this host had applied when a probe last succeeded. A server that keeps up has long had that too.
         self._min_index = 0
@@ -51,7 +51,7 @@ class PrimaryProbe(Component):
 
     def status(self) -> dict[str, Any]:
         failure = self._failure
-        primary = self._keeper.primary
+        primary = self._supervisor.primary
         is_current = failure is not None and primary is not None and failure.server == primary.node_id
         return {"commit_failure": failure if is_current else None}
 
@@ -64,17 +64,18 @@ class PrimaryProbe(Component):
         return dict.fromkeys(addresses, f"no answer within {SURVEY_TIMEOUT:g} s") | errors
 
     def _probe(self, node_id: str, address: str) -> Failure | None:
-        own = connections[self._alias].get_connection_params()
+        local_parameters = connections[self._alias].get_connection_params()
         if node_id == self._node_id:
-            parameters = own | pooling.direct_parameters()  # waiting in a busy pooler's queue is not a failure
+            # Bypass the pooler, because waiting in its queue while it is busy is not a failure.
+            parameters = local_parameters | connection_parameters.direct_parameters()
         else:
-            parameters = pooling.parameters_for(own, address)
+            parameters = connection_parameters.parameters_for(local_parameters, address)
         return try_commit(parameters, self._min_index)
 
     def _main(self, set_status: SetStatus) -> None:
         probed = None
         while self.wait_for_work(INTERVAL if self._failing_since is None else FAILING_INTERVAL):
-            primary = self._keeper.primary
+            primary = self._supervisor.primary
             if primary is None or len(self._state.raft.configuration.servers) < 2:
                 self._failing_since = None
                 self._failure = None

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.sessions.pooling import parameters_for
+from raftlog.backends.postgresql.sessions.connection_parameters import parameters_for
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.client.transaction_log import TransactionLog

@@ -42,7 +42,7 @@ class Failure(NamedTuple):
     text: str
 
 
-def objects(project_schema: str) -> tuple[str, ...]:
+def create_statements(project_schema: str) -> tuple[str, ...]:
     """Return the statements that create this module's objects. `project_schema` has the apply metadata."""
     return _SQL["probed_sequence"], _SQL["probe_function"].format(project_schema=quoted(project_schema))
 

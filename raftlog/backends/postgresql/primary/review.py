@@ -2,7 +2,7 @@
 
 When a member reports that it cannot commit (health.py), the leader has every voter probe every voter's server.
 If its own fails for a majority and another's works for one, it hands over to that voter, which then makes itself the
-primary (keeper.py). The old leader stays ineligible until a majority can commit on its server again.
+primary (supervisor.py). The old leader stays ineligible until a majority can commit on its server again.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from math import inf
 from typing import Any, Final, NamedTuple
 
 from raftlog.backends.postgresql.primary.health import PROBE_REQUEST, REPORT_REQUEST, SURVEY_TIMEOUT
-from raftlog.backends.postgresql.primary.keeper import ADDRESS_REQUEST, PrimaryKeeper
+from raftlog.backends.postgresql.primary.supervisor import ADDRESS_REQUEST, PrimarySupervisor
 from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.server.component import AskPeer, Component, request
@@ -76,10 +76,10 @@ class Survey(NamedTuple):
 class PrimaryReview(Component):
     """Runs the `primary-review` thread. Each field is replaced atomically. `ask` also reaches this node."""
 
-    def __init__(self, service: RaftServer, keeper: PrimaryKeeper, ask: AskPeer) -> None:
+    def __init__(self, service: RaftServer, supervisor: PrimarySupervisor, ask: AskPeer) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
-        self._keeper = keeper
+        self._supervisor = supervisor
         self._ask = ask
         self._backoff = MoveBackoff()
         self._last_commit_seen_at = -inf  # when a survey last found a voter that can commit on this host's server
@@ -97,7 +97,7 @@ class PrimaryReview(Component):
     def _receive_report(self, arguments: dict[str, Any]) -> bool:
         """Start a survey. Returns whether a recent one found any voter that can commit on this host's server."""
         # A late report about the previous primary must not deprive this one of its grace period.
-        if arguments["server"] == self._node_id or not self._keeper.is_primary:
+        if arguments["server"] == self._node_id or not self._supervisor.is_primary:
             self.wake()
         return clock.monotonic() - self._last_commit_seen_at < RESULT_LIFETIME
 

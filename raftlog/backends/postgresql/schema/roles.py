@@ -19,7 +19,7 @@ from django.db import connections
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.sessions.pooling import node_parameters, site_role
+from raftlog.backends.postgresql.sessions.connection_parameters import node_parameters, project_role
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
@@ -48,7 +48,7 @@ class ServerRoles(msgspec.Struct, frozen=True):
     """The roles on one member's server."""
 
     node_role: str
-    site_role: str
+    project_role: str
     bypasses_row_security: bool
     is_member: dict[str, bool]  # for each role, whether the node meets Need.MEMBERSHIP
 
@@ -81,7 +81,7 @@ def required_by_schema(cursor: psycopg.Cursor[Any]) -> Requirements:
 
 def required_to_act_as(cursor: psycopg.Cursor[Any], role: str) -> Requirements:
     """Return what a node needs to repeat a statement of this role."""
-    return {} if query(cursor, _SQL["is_site_role"], role) else {(Need.MEMBERSHIP, role): "it runs this statement"}
+    return {} if query(cursor, _SQL["is_project_role"], role) else {(Need.MEMBERSHIP, role): "it runs this statement"}
 
 
 def _required_by_text(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo) -> Requirements:
@@ -124,15 +124,15 @@ def _connect_as_node(alias: str) -> psycopg.Connection[Any]:
 def describe_server(alias: str) -> ServerRoles:
     """Describe this host's server. Raises psycopg.Error."""
     with _connect_as_node(alias) as connection:
-        return read_roles(connection, site_role(alias, connection.info.user))
+        return read_roles(connection, project_role(alias, connection.info.user))
 
 
-def read_roles(connection: psycopg.Connection[Any], site: str) -> ServerRoles:
+def read_roles(connection: psycopg.Connection[Any], project_role: str) -> ServerRoles:
     """`connection` is one of the node's."""
     rows = connection.execute(_SQL["server_roles"]).fetchall()
     node_role = connection.info.user
     bypasses = any(name == node_role and bypasses for name, bypasses, _ in rows)
-    return ServerRoles(node_role, site, bypasses, {name: is_member for name, _, is_member in rows})
+    return ServerRoles(node_role, project_role, bypasses, {name: is_member for name, _, is_member in rows})
 
 
 def survey(log: TransactionLog) -> Servers:
@@ -164,9 +164,9 @@ def unmet(requirements: Requirements, servers: Servers) -> Iterator[str]:
 def problems_of_this_host(alias: str) -> list[str]:
     """Return what keeps this host's node from holding the database that it has. Raises psycopg.Error."""
     with _connect_as_node(alias) as connection:
-        server = read_roles(connection, site_role(alias, connection.info.user))
+        server = read_roles(connection, project_role(alias, connection.info.user))
         required = required_by_schema(connection.cursor())
-    required[Need.MEMBERSHIP, server.site_role] = "it is the site's role"
+    required[Need.MEMBERSHIP, server.project_role] = "it is the site's role"
     return list(unmet(required, {load_settings().node_id: server}))
 
 
@@ -186,11 +186,11 @@ def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> s
 
 def _fix(server: ServerRoles, before_role: str, after_role: str) -> str:
     """Never advise to give the site's own role more privileges, which would defeat the project's access rules."""
-    if server.node_role != server.site_role:
+    if server.node_role != server.project_role:
         return f"As a superuser, run: {before_role}{quoted(server.node_role)}{after_role}"
-    name = f"{server.site_role}_node"
+    name = f"{server.project_role}_node"
     statements = (
-        f"CREATE ROLE {quoted(name)} LOGIN IN ROLE {quoted(server.site_role)}",
+        f"CREATE ROLE {quoted(name)} LOGIN IN ROLE {quoted(server.project_role)}",
         f"GRANT SET ON PARAMETER session_replication_role TO {quoted(name)}",
         f"{before_role}{quoted(name)}{after_role}",
     )

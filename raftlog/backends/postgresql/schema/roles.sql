@@ -82,7 +82,7 @@ SELECT need, role::text, min(reason)
 FROM required
 GROUP BY need, role;
 
--- name: is_site_role
--- The site's role, which every node may act as, owns the apply metadata.
+-- name: is_project_role
+-- The project's role, which every node may act as, owns the apply metadata.
 SELECT FROM pg_class
 WHERE relname = 'raftlog_appliedindex' AND pg_get_userbyid(relowner) = %s;

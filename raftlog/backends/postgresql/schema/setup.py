@@ -73,8 +73,8 @@ def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
     """
     statements = (
         *triggers.FUNCTIONS,
-        *gate.objects(schema),
-        *probe.objects(schema),
+        *gate.create_statements(schema),
+        *probe.create_statements(schema),
         *sequences.FUNCTIONS,
         *effects.FUNCTIONS,
         *catalog_changes.FUNCTIONS,

@@ -1,5 +1,5 @@
 -- name: mispredicted_function
--- Fails a statement whose result is not the predicted one (apply/pipeline.py).
+-- Fails a statement whose result is not the predicted one (apply/batching_cursor.py).
 CREATE OR REPLACE FUNCTION raftlog.mispredicted()
 RETURNS void
 LANGUAGE plpgsql AS $$

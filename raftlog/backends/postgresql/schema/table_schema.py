@@ -52,8 +52,8 @@ class _Column(NamedTuple):
 
     @classmethod
     def of(cls, row: Sequence[Any]) -> _Column:
-        own = len(cls._fields) - 1
-        return cls._make([*row[:own], ColumnType.of(*row[own:])])
+        type_start = len(cls._fields) - 1  # the rest of the row describes the last field, `type`
+        return cls._make([*row[:type_start], ColumnType.of(*row[type_start:])])
 
 
 class _Index(NamedTuple):

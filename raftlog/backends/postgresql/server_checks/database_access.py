@@ -39,15 +39,15 @@ def describe(settings: Settings, timeout: float) -> Found:
     """Return this host's published address and its server's settings, or an "error". A node's response to DESCRIBE."""
     from psycopg.conninfo import conninfo_to_dict
 
-    from raftlog.backends.postgresql.sessions import pooling
+    from raftlog.backends.postgresql.sessions import connection_parameters
 
     try:
-        found = _inspect(_own_parameters(settings) | pooling.direct_parameters(), timeout)
+        found = _inspect(_own_parameters(settings) | connection_parameters.direct_parameters(), timeout)
     except SettingsError as error:
         found = {"error": str(error).strip()}
     if found["error"]:
         return found
-    address = pooling.published_address(settings.database)
+    address = connection_parameters.published_address(settings.database)
     parts = conninfo_to_dict(address)
     host = str(parts.get("host", ""))
     port = int(parts.get("port") or 5432)
@@ -61,11 +61,13 @@ def describe(settings: Settings, timeout: float) -> Found:
 
 def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float) -> dict[str, Found]:
     """Connect to each published address as this host's applications would. A node's response to TRY."""
-    from raftlog.backends.postgresql.sessions import pooling
+    from raftlog.backends.postgresql.sessions import connection_parameters
 
-    own = _own_parameters(settings)
+    local_parameters = _own_parameters(settings)
     timeout = min(timeout, MAX_TIMEOUT)
-    parameters = {name: pooling.parameters_for(own, each) for name, each in addresses.items()}
+    parameters = {
+        name: connection_parameters.parameters_for(local_parameters, each) for name, each in addresses.items()
+    }
     found = in_parallel(lambda name: _inspect(parameters[name], timeout), addresses, timeout + 1)
     return {name: found.get(name, {"error": "the connection timed out"}) for name in addresses}
 

@@ -25,7 +25,7 @@ from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, describe_session
 from raftlog.backends.postgresql.schema.table_schema import Catalog, Schema
-from raftlog.backends.postgresql.sessions.pooling import KEEP_ALIVE, parameters_for
+from raftlog.backends.postgresql.sessions.connection_parameters import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.sql.session_effects import Effect
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock

@@ -99,7 +99,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         rows = {}
         for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
             count = _value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
-            rows[extension_tables.counted_as(schema, name)] = count
+            rows[extension_tables.name_in_header(schema, name)] = count
         return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
 
 
@@ -113,7 +113,7 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         position, renamed = _restore(connection, alias, path, header, on_progress)
         for name in renamed:
             connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
-        extension_tables.drop_others(connection, header.rows)
+        extension_tables.drop_extensions_missing_from(connection, header.rows)
         port.note_replaced(connection)
         connection.execute("COMMIT")
     with port.applying():  # completes the schema `raftlog`, and grants what the new tables need
@@ -228,10 +228,10 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     names = [name for (name,) in connection.execute(_SQL["project_schemas"]).fetchall()]
     extensions = [row for row in connection.execute(_SQL["extensions"]).fetchall() if row[1] in names]
     renamed = [f"{OLD}{number}" for number in range(len(names))]
-    for name, other in zip(names, renamed, strict=True):
-        connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {other}".encode())
-    kept = {"public", *(schema for _, schema, _ in extensions)} & set(names)
-    for name in sorted(kept):
+    for name, new_name in zip(names, renamed, strict=True):
+        connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {new_name}".encode())
+    recreated = {"public", *(schema for _, schema, _ in extensions)} & set(names)
+    for name in sorted(recreated):
         connection.execute(f"CREATE SCHEMA {quoted(name)}; GRANT USAGE ON SCHEMA {quoted(name)} TO PUBLIC".encode())
     for extension, schema, is_relocatable in extensions:
         name = quoted(extension)
@@ -260,8 +260,8 @@ def _restore(
         renamed = []
         for kind, name in connection.execute(_SQL["project_objects"]).fetchall():
             connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
-    site_role = port_of(connections[alias]).site_role(connection)
-    with load(connection, path, header.database_bytes, on_progress, site_role):
+    project_role = port_of(connections[alias]).project_role(connection)
+    with load(connection, path, header.database_bytes, on_progress, project_role):
         # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
         connection.execute(f"ANALYZE {_value(connection, _SQL['relations_to_analyze'])}".encode())
     position = _read_position(connection, alias)
@@ -302,9 +302,9 @@ def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
     if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
         return f"TEMPLATE {quoted(template)}"
     options = "SELECT format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
-    own = _value(connection, f"{options} WHERE datname = current_database()")
+    current = _value(connection, f"{options} WHERE datname = current_database()")
     default = _value(connection, f"{options} WHERE datname = 'template1'")
-    return "" if own == default else f"TEMPLATE template0 {own}"
+    return "" if current == default else f"TEMPLATE template0 {current}"
 
 
 # Connections and programs
@@ -364,8 +364,8 @@ def _environment(connection: psycopg.Connection[Any], alias: str) -> Iterator[di
 
 def _parameters(alias: str) -> dict[str, Any]:
     connection = connections[alias]
-    own = port_of(connection).node_parameters()
-    return {**connection.get_connection_params(), **own, "cursor_factory": psycopg.Cursor}
+    overrides = port_of(connection).node_parameters()
+    return {**connection.get_connection_params(), **overrides, "cursor_factory": psycopg.Cursor}
 
 
 def _pg_dump(

@@ -51,14 +51,16 @@ def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str
     return [f"--exclude-table-data={name}" for name in tables]
 
 
-def drop_others(connection: psycopg.Connection[Any], counted: Collection[str]) -> bool:
+def drop_extensions_missing_from(connection: psycopg.Connection[Any], counted: Collection[str]) -> bool:
     """Drop each extension with a replicated table that is not in `counted`. Returns whether there was one.
 
     If a snapshot lacks such a table, no other host has its rows.
     """
     tables = connection.execute(_SQL["extension_tables"].encode()).fetchall()
     others = {
-        extension for extension, *name, is_replicated in tables if is_replicated and counted_as(*name) not in counted
+        extension
+        for extension, *name, is_replicated in tables
+        if is_replicated and name_in_header(*name) not in counted
     }
     for extension in others:
         connection.execute(f"DROP EXTENSION IF EXISTS {quoted(extension)} CASCADE".encode())
@@ -69,10 +71,10 @@ def reset(connection: psycopg.Connection[Any]) -> None:
     """Recreate the extensions that have replicated tables, if the role may, so that the log can fill those again."""
     statements = connection.execute(_SQL["create_extensions"].encode()).fetchall()
     with suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
-        if drop_others(connection, ()):
+        if drop_extensions_missing_from(connection, ()):
             connection.execute("".join(sql for (sql,) in statements).encode())
 
 
-def counted_as(schema: str, table: str) -> str:
+def name_in_header(schema: str, table: str) -> str:
     """Return the name of a table in the header of a snapshot."""
     return table if schema == "public" else f"{schema}.{table}"

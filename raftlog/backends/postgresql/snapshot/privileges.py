@@ -61,7 +61,7 @@ def restore_grants(connection: psycopg.Connection[Any], sql: bytes) -> None:
 
 
 def create_extension(connection: psycopg.Connection[Any], sql: bytes, owner: str) -> None:
-    """A dump has no owners of extensions. Prefer the site's role, so that its migrations can alter or drop them."""
+    """A dump has no owners of extensions. Prefer the project's role, so that its migrations can alter or drop them."""
     try:
         with connection.transaction():
             connection.execute("SELECT set_config('role', %s, true)", [owner])

@@ -44,7 +44,7 @@ def heading(name: str, kind: str) -> bytes:
 
 @contextlib.contextmanager
 def load(
-    connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress, site_role: str
+    connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress, project_role: str
 ) -> Iterator[None]:
     """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
     privileges.prepare(connection)
@@ -75,7 +75,7 @@ def load(
                         copy.write(block)
                         on_progress(file.tell(), size)
             else:
-                _create(connection, kind, name, sql, site_role)
+                _create(connection, kind, name, sql, project_role)
     if are_schemas_open:
         privileges.reset_schemas(connection)
     yield
@@ -83,7 +83,7 @@ def load(
     connection.execute("RESET search_path")
 
 
-def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: bytes, site_role: str) -> None:
+def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: bytes, project_role: str) -> None:
     if kind == b"SCHEMA":
         sql = sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1)
         if name == b"public":
@@ -97,7 +97,7 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
             connection.cursor(), sql.decode(), lambda text: connection.execute(text.encode())
         )
     elif kind == b"EXTENSION":
-        privileges.create_extension(connection, sql, site_role)
+        privileges.create_extension(connection, sql, project_role)
     elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
         connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
     elif kind == b"MATERIALIZED VIEW DATA":  # its query runs as the view's owner, to whom policies may apply

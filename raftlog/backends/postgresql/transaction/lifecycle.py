@@ -75,7 +75,7 @@ class Transaction(BaseTransaction):
         self._began_at = 0.0  # by the monotonic clock
         self._activity: Wait | None = None  # tells those who wait for the transaction's locks whose they are
         self._node_watch: NodeWatch | None = None
-        self._death = None
+        self._fatal_error = None
         self.state = State.IDLE  # last, so that everything is cleared again if an exception interrupts this
 
     @property
@@ -150,23 +150,23 @@ class Transaction(BaseTransaction):
 
     def _die_with_session(self, error: Exception) -> None:
         """The open transaction has lost its session, or that is no longer on the primary."""
-        death = error
+        fatal_error = error
         if isinstance(error, psycopg.Error) and (_reports_lost_primary(error) or self._is_failover(error)):
             reason = f"the transaction has ended with its primary: {str(error).strip()}"
-            death = PrimaryLost(f"{reason}. Nothing was changed; retry")
+            fatal_error = PrimaryLost(f"{reason}. Nothing was changed; retry")
         had_lock = self.session.has_lock  # the transaction may have released it, which a rollback does not undo
-        self.die(death)
+        self.die(fatal_error)
 
-        if isinstance(death, PrimaryLost):
+        if isinstance(fatal_error, PrimaryLost):
             if had_lock:
                 self.router.give_up_state()
-            death = self._error_after_failover(death)
-            self._death = death
-        effects.note_error(death)
-        if isinstance(death, psycopg.Error):  # with a single server, this error would have ended the connection
+            fatal_error = self._error_after_failover(fatal_error)
+            self._fatal_error = fatal_error
+        effects.note_error(fatal_error)
+        if isinstance(fatal_error, psycopg.Error):  # with a single server, this error would have ended the connection
             self.connection.close()
-        if death is not error:
-            raise death from error
+        if fatal_error is not error:
+            raise fatal_error from error
 
     def _error_after_failover(self, conflict: PrimaryLost) -> Exception:
         """A conflict invites a retry, which must not run without the state that the session had (rule: sessions)."""
@@ -256,9 +256,9 @@ class Transaction(BaseTransaction):
 
     def _begin_applying(self) -> None:
         if self.unblocker is not None:
-            self.unblocker.begun()
+            self.unblocker.on_begin()
         self.execute_internally(BEGIN_APPLY)
-        self.applier.begun()
+        self.applier.on_begin()
         self.state = State.OPEN
 
     def lock_schema(self) -> None:
@@ -375,7 +375,7 @@ class Transaction(BaseTransaction):
             if self.applies_log:
                 self.applier.schema.forget()
             if self.unblocker is not None:
-                self.unblocker.ended()
+                self.unblocker.on_end()
             if self.current.altered is not None:
                 session.schema_changed()
                 self.local.schema_changed()

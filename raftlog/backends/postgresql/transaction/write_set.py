@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.apply.metadata.changes import ChangeCollector
-from raftlog.apply.transactions.fingerprint import as_sum, row_number
+from raftlog.apply.transactions.fingerprint import as_sum, row_hash_as_int
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import (
     FORMAT,
@@ -113,10 +113,10 @@ class _Summary:
     def _add_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
         self.feed.captured(table_schema, operation, values)
         if operation == INSERT:
-            difference = row_number(values)
+            difference = row_hash_as_int(values)
         elif operation == UPDATE:
             width = len(table_schema.columns)
-            difference = row_number(values[width:]) - row_number(values[:width])
+            difference = row_hash_as_int(values[width:]) - row_hash_as_int(values[:width])
         else:
-            difference = -row_number(values)
+            difference = -row_hash_as_int(values)
         self.differences[table_schema.name] += difference

@@ -23,7 +23,7 @@ from raftlog.apply.transactions.certify import (
     check_unchanged_since,
 )
 from raftlog.apply.transactions.entry import BaseEntry
-from raftlog.apply.transactions.fingerprint import Remainder, row_number
+from raftlog.apply.transactions.fingerprint import Remainder, row_hash_as_int
 from raftlog.apply.transactions.fragments import FragmentStore
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, NO_VERSIONS
@@ -55,7 +55,7 @@ from raftlog.backends.sqlite3.apply.references import References, related_tables
 from raftlog.backends.sqlite3.apply.statistics import write_statistics
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.backends.sqlite3.capture.proof import run_with_proof
+from raftlog.backends.sqlite3.capture.proof import run_with_checksum
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
 from raftlog.exceptions import MalformedEntry
@@ -203,7 +203,7 @@ class TransactionEntry(BaseEntry):
         changes.written_keys(name).update(keys)
         changes.feed.add(INSERT, table_schema, keys)
         changes.indexed_values.add(table_schema, rows)
-        changes.add_difference(name, sum(map(row_number, rows)))
+        changes.add_difference(name, sum(map(row_hash_as_int, rows)))
         if table_schema.foreign_keys and self.checks_references:
             for image in rows:
                 self.references.written(table_schema, image)
@@ -253,7 +253,7 @@ class TransactionEntry(BaseEntry):
             keys.update((key, table_schema.key_of(new)))
             images += (old, new)
             self.changes.feed.update(table_schema, old, new, changed)
-            difference += row_number(new) - row_number(old)
+            difference += row_hash_as_int(new) - row_hash_as_int(old)
             if may_break_references:
                 self.references.removed(table_schema, old, changed)
                 self.references.written(table_schema, new, changed)
@@ -276,7 +276,7 @@ class TransactionEntry(BaseEntry):
         changes.written_keys(name).update(keys)
         changes.feed.add(DELETE, table_schema, keys)
         changes.indexed_values.add(table_schema, images)
-        changes.add_difference(name, -sum(map(row_number, images)))
+        changes.add_difference(name, -sum(map(row_hash_as_int, images)))
 
     def _old_image(self, table_schema: SQLiteTable, key: list[Any], old_hash: bytes) -> tuple[Any, ...]:
         """Return the row that has this key. Raises Refused unless it is the one that the transaction saw."""
@@ -307,7 +307,7 @@ class TransactionEntry(BaseEntry):
         """Run a large statement, and check that it changes the rows as it did on the origin."""
         self._table_named(step.table)  # raises Refused if it has been dropped
         with pragmas_set(self.cursor, step.settings):
-            proof = run_with_proof(self.cursor, self.schema, step)
+            proof = run_with_checksum(self.cursor, self.schema, step)
         if (proof.rows, proof.checksum) != (step.count, step.checksum):
             reason = f"a statement changes other rows of table {step.table} than it did on the origin"
             raise Refused(ApplyStatus.CONFLICT, reason, (step.table, ()))

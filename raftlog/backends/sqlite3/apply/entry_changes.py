@@ -12,7 +12,7 @@ from typing import Any
 from raftlog.apply.metadata.changes import ChangeCollector, Group
 from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
-from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, row_number, sum_of
+from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, row_hash_as_int, sum_of
 from raftlog.apply.transactions.row_ids import ids_of
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, BaseVersions, TableVersions, WrittenValues
@@ -110,14 +110,14 @@ class EntryChanges:
         if operation == UPDATE:
             width = len(table_schema.columns)
             images = [values[:width], values[width:]]
-            difference = row_number(images[1]) - row_number(images[0])
+            difference = row_hash_as_int(images[1]) - row_hash_as_int(images[0])
         elif operation == INSERT:
             images = [values]
-            difference = row_number(values)
+            difference = row_hash_as_int(values)
             self.raised_counters.add(name)
         else:
             images = [values]
-            difference = -row_number(values)
+            difference = -row_hash_as_int(values)
         self.written_keys(name).update(map(table_schema.key_of, images))
         self.indexed_values.add(table_schema, images)
         self.add_difference(name, difference)

@@ -19,7 +19,7 @@ class Versions(BaseVersions):
 
     vendor = "sqlite"
     placeholder = "?"
-    own = "main."
+    schema_prefix = "main."
     row_tables = (_ROW_VERSIONS,)
 
     def _stored_row(self, name: str, ids: Sequence[int]) -> int:

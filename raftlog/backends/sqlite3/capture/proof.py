@@ -31,10 +31,10 @@ class Proof(NamedTuple):
     dangling: set[tuple[ForeignKey, tuple[Any, ...]]]
 
 
-def run_with_proof(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
+def run_with_checksum(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
     """Run the statement. `keys` are foreign keys to watch: for a DELETE those to the table, and otherwise its own."""
     if step.selection is not None:
-        return _run_with_proof_by_keys(cursor, schema, step, step.selection)
+        return _run_with_checksum_by_keys(cursor, schema, step, step.selection)
     returned = _checksum_expressions(schema, step)
     width = len(returned)
     # Each foreign key, and the slice of a returned row that says whether its reference dangles and has its values.
@@ -69,7 +69,7 @@ def _checksum_expressions(schema: Schema, step: Replay) -> list[str]:
     return expressions
 
 
-def _run_with_proof_by_keys(cursor: sqlite3.Cursor, schema: Schema, step: Replay, selection: Selection) -> Proof:
+def _run_with_checksum_by_keys(cursor: sqlite3.Cursor, schema: Schema, step: Replay, selection: Selection) -> Proof:
     key = quoted(schema.table(step.table).first_key_column)
     # A plain sum would not tell the keys 1 and 4 from 2 and 3. The moduli are primes below 2**31, so nothing overflows.
     scattered = f"({key} % 2147483647 * 1327217885 % 2147483647)"

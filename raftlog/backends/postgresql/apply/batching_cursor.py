@@ -65,7 +65,7 @@ def _element(value: Any) -> str:
     return '"' + _text(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
-class Pipeline(psycopg.Cursor[Any]):
+class BatchingCursor(psycopg.Cursor[Any]):
     """The applier's cursor. Outside transaction(), it defers nothing."""
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
@@ -150,7 +150,7 @@ class MetadataCursor:
 
     rowcount = 1
 
-    def __init__(self, pipeline: Pipeline) -> None:
+    def __init__(self, pipeline: BatchingCursor) -> None:
         self._pipeline = pipeline
         self.fetchone = pipeline.fetchone
         self.fetchall = pipeline.fetchall

@@ -1,8 +1,9 @@
-"""Connection pools: Django's own (OPTIONS["pool"]), and an external pooler such as PgBouncer.
+"""The parameters for connecting to this host's PostgreSQL server, and to those of other hosts.
 
-Applications may use both. The node keeps settings, prepared statements and locks in its sessions, and must never wait
-for a connection that a blocked application holds. Its connections therefore bypass both (rule: direct connections).
-They may also log in as a role of their own, which has privileges that the project must not have (rule: roles).
+Applications may use Django's pool (OPTIONS["pool"]) and an external pooler such as PgBouncer. The node keeps settings,
+prepared statements and locks in its sessions, and must never wait for a connection that a blocked application holds.
+Its connections therefore bypass both (rule: direct connections). They may also log in as a role of their own, which has
+privileges that the project must not have (rule: roles).
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def direct_parameters() -> dict[str, Any]:
     return {name: value for name, value in parameters.items() if name not in _CREDENTIALS}
 
 
-def site_role(alias: str, node_role: str) -> str:
+def project_role(alias: str, node_role: str) -> str:
     """Return the role under which the project's statements run, given the one as which the node has logged in."""
     database = connections[alias].settings_dict
     options = database["OPTIONS"]
@@ -71,21 +72,23 @@ def site_role(alias: str, node_role: str) -> str:
 def published_address(alias: str) -> str:
     """Return the host, port and name by which other hosts reach this host's database, as a libpq connection string."""
     settings = load_settings()
-    own = connections[alias].get_connection_params() | direct_parameters()
-    host = str(own.get("host") or os.environ.get("PGHOST", ""))
+    local_parameters = connections[alias].get_connection_params() | direct_parameters()
+    host = str(local_parameters.get("host") or os.environ.get("PGHOST", ""))
     member = urlsplit(settings.members.get(settings.node_id) or settings.address).hostname or ""
     if not host or (_LOCAL.match(host) and not _LOCAL.match(member)):
         host = member
     elif host.startswith(("/", "@")):  # a socket, and a member on this machine
         host = "localhost"
-    found = {"host": host, "port": own.get("port") or os.environ.get("PGPORT", 5432), "dbname": own.get("dbname")}
-    return make_conninfo(**found | conninfo_to_dict(settings.published_connection))  # type: ignore[arg-type]
+    port = local_parameters.get("port") or os.environ.get("PGPORT", 5432)
+    defaults = {"host": host, "port": port, "dbname": local_parameters.get("dbname")}
+    return make_conninfo(**defaults | conninfo_to_dict(settings.published_connection))  # type: ignore[arg-type]
 
 
-def parameters_for(own: dict[str, Any], address: str) -> dict[str, Any]:
+def parameters_for(local_parameters: dict[str, Any], address: str) -> dict[str, Any]:
     """Return the parameters for another host's server, with this host's credentials and TLS options."""
-    kept = {name: value for name, value in own.items() if name != "hostaddr"}
-    return _ACROSS_HOSTS | kept | conninfo_to_dict(address)
+    # libpq would connect to `hostaddr` instead of the other host.
+    inherited = {name: value for name, value in local_parameters.items() if name != "hostaddr"}
+    return _ACROSS_HOSTS | inherited | conninfo_to_dict(address)
 
 
 def is_node_thread() -> bool:

@@ -21,7 +21,7 @@ from raftlog.apply.transactions.versions import decode_recent
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Abort, Primary, WriteSet, encode_write_set
 from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.schema.setup import own_schema
-from raftlog.backends.postgresql.sessions.pooling import node_parameters, published_address
+from raftlog.backends.postgresql.sessions.connection_parameters import node_parameters, published_address
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
@@ -47,7 +47,7 @@ SERVER_TIMEOUT: Final = 5.0  # seconds in which this host's server must answer
 MAX_ABORTED: Final = 100  # transactions in one epoch. Every apply transaction writes their list
 
 
-class PrimaryKeeper(Component):
+class PrimarySupervisor(Component):
     """The `primary` thread owns all fields. Other threads read `primary` without a lock."""
 
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
