@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 
 from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
-from raftlog.apply.transactions.write_set import FORMAT, Upkeep, WriteSet, encode_write_set
+from raftlog.apply.transactions.write_set import Upkeep, WriteSet, encode_write_set
 from raftlog.client import effects, freshness
 from raftlog.client.freshness import ReadTables
 from raftlog.client.rejections import conflict, too_large
@@ -137,7 +137,7 @@ class BaseTransaction(ABC):
 
     def propose_upkeep(self, step: Upkeep) -> None:
         """Outside a transaction, send a step that changes no rows. It has no base, so it never conflicts."""
-        write_set = WriteSet(FORMAT, 0, 0, [], [step], [], [])
+        write_set = WriteSet.of_steps([step])
         try:
             apply_result = self.apply_result_of(write_set, encode_write_set(write_set))
         finally:

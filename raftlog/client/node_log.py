@@ -73,7 +73,9 @@ class NodeLog:
     def _start_over(self) -> None:
         self._allocating = threading.BoundedSemaphore(MAX_ALLOCATING)
 
-    def commit(self, write_set: WriteSet, body: bytes, applier: object, lock: HeldWriteLock | None) -> ApplyResult:
+    def commit(
+        self, write_set: WriteSet, body: bytes, applier: object = None, lock: HeldWriteLock | None = None
+    ) -> ApplyResult:
         if write_set.is_fragment:
             return self._send_fragment(body)
         kind = SCHEMA if write_set.is_schema else TRANSACTION

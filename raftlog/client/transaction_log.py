@@ -24,7 +24,7 @@ class TransactionLog(Protocol):
     node_id: str  # this host's
 
     def commit(
-        self, write_set: WriteSet, body: bytes, applier: BaseApplier | None, lock: HeldWriteLock | None
+        self, write_set: WriteSet, body: bytes, applier: BaseApplier | None = None, lock: HeldWriteLock | None = None
     ) -> ApplyResult:
         """Propose an entry and return its apply result once this host's database has applied it.
 
@@ -109,7 +109,7 @@ class InlineLog:
         self.observers: list[Callable[[int, bytes, ApplyResult], None]] = []
 
     def commit(
-        self, write_set: WriteSet, body: bytes, applier: BaseApplier | None, lock: HeldWriteLock | None
+        self, write_set: WriteSet, body: bytes, applier: BaseApplier | None = None, lock: HeldWriteLock | None = None
     ) -> ApplyResult:
         assert applier is not None
         index = applier.applied_index + 1

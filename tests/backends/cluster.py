@@ -37,7 +37,7 @@ class Host:
         self.applier.make_tables()
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
-    def commit(self, write_set, body, applier, lock) -> ApplyResult:
+    def commit(self, write_set, body, applier=None, lock=None) -> ApplyResult:
         self.cluster.entries.append(body)
         return self.catch_up()
 

@@ -44,7 +44,7 @@ class ConflictingLog:
     def confirm_reads(self, max_age: float) -> None:
         """The test decides how far this host lags."""
 
-    def commit(self, write_set, body, applier, lock):
+    def commit(self, write_set, body, applier=None, lock=None):
         if self.left:
             self.left -= 1
             return ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made")
@@ -447,7 +447,7 @@ class WriteLockLog:
     def confirm_reads(self, max_age: float) -> None:
         """The test decides how far this host lags."""
 
-    def commit(self, write_set, body, applier, lock):
+    def commit(self, write_set, body, applier=None, lock=None):
         self.events.append("commit")
         if self.apply_results:
             return ApplyResult(self.apply_results.pop(0), "a conflict that the test made")

@@ -372,7 +372,7 @@ class AnsweringLog(InlineLog):
         super().__init__()
         self.answers = list(answers)
 
-    def commit(self, write_set, body, applier, lock):
+    def commit(self, write_set, body, applier=None, lock=None):
         answer = self.answers.pop(0) if self.answers else None
         if isinstance(answer, Exception):
             if isinstance(answer, TransactionOutcomeUnknown):

@@ -17,7 +17,6 @@ import msgspec
 
 from raftlog.apply.transactions.certify import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import (
-    FORMAT,
     Fragment,
     Fragments,
     Step,
@@ -86,7 +85,7 @@ def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
             pieces.append(Fragment(stream, number, start, data := part[start : start + room]))
             start, room = start + len(data), room - len(data)
             if not room or (number == parts.count and start == len(part)):
-                yield WriteSet(FORMAT, 0, 0, [], pieces, [], [])
+                yield WriteSet.of_steps(pieces)
                 pieces, room = [], FRAGMENT_BYTES
     fragments = Fragments(stream, parts.count, size)
     yield msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments)
@@ -94,7 +93,7 @@ def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
 
 def discard(stream: bytes) -> WriteSet:
     """Return the entry that deletes the fragments of a transaction that will not be committed."""
-    return WriteSet(FORMAT, 0, 0, [], [Fragment(stream, 0, 0, b"")], [], [])
+    return WriteSet.of_steps([Fragment(stream, 0, 0, b"")])
 
 
 class FragmentStore:

@@ -334,6 +334,11 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     fragments: Fragments | None = None
     origin: Origin | None = None
 
+    @classmethod
+    def of_steps(cls, steps: list[Step], *, flags: int = 0) -> WriteSet:
+        """Return a write set that has only these steps, with no base, tables or reads."""
+        return cls(format=FORMAT, base=0, flags=flags, tables=[], steps=steps, read_tables=[], read_rows=[])
+
     @property
     def is_schema(self) -> bool:
         return bool(self.flags & HAS_STATEMENTS)
@@ -422,7 +427,7 @@ def _first_number(encoded: Any) -> int:
 
 def reservation(step: Checksum) -> bytes:
     """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
-    return encode_write_set(WriteSet(FORMAT, 0, 0, [], [step], [], []))
+    return encode_write_set(WriteSet.of_steps([step]))
 
 
 def is_same(left: Value, right: Value) -> bool:

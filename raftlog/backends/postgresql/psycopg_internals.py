@@ -19,19 +19,19 @@ from psycopg.pq.abc import PGresult
 # The results of a cursor
 
 
-def results_of(cursor: Any) -> list[PGresult]:
+def results_of(cursor: psycopg.Cursor[Any]) -> list[PGresult]:
     """Return the result of each statement in the cursor's last message."""
     results: list[PGresult] = cursor._results
     return results
 
 
-def set_results(cursor: Any, results: list[PGresult]) -> None:
+def set_results(cursor: psycopg.Cursor[Any], results: list[PGresult]) -> None:
     """Replace the cursor's results, and make the first one current."""
     cursor._results = results
     cursor._select_current_result(0)
 
 
-def set_rowcount(cursor: Any, count: int) -> None:
+def set_rowcount(cursor: psycopg.Cursor[Any], count: int) -> None:
     cursor._rowcount = count
 
 
@@ -46,7 +46,7 @@ def set_logged_query(cursor: Any, text: bytes) -> None:
         cursor._query.query = text
 
 
-def encoding_of(cursor: Any) -> str:
+def encoding_of(cursor: psycopg.Cursor[Any]) -> str:
     """Return the encoding of the cursor's session, faster than `connection.info` does."""
     encoding: str = cursor.connection.pgconn._encoding
     return encoding
@@ -55,7 +55,7 @@ def encoding_of(cursor: Any) -> str:
 class ResultCollector:
     """Makes a cursor that has sent several messages look as if it had sent their statements in one."""
 
-    def __init__(self, cursor: Any) -> None:
+    def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
         self._cursor = cursor
         self._results: list[PGresult] = []
         self._queries: list[Any] = []  # psycopg's objects, because set_logged_query() may still change their text

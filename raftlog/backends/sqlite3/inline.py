@@ -40,7 +40,7 @@ class InlineTransaction(Transaction):
             if write_set.is_schema:
                 self.capture.drop()
                 self.capture.rolled_back()
-            return self.log.commit(write_set, body, self.applier, None)
+            return self.log.commit(write_set, body, self.applier)
 
     def fetch_cluster_status(self) -> None:
         return None

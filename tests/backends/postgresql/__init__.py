@@ -223,7 +223,7 @@ class Host(Running):
         self.replica.applier.node_id = self.node_id
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
-    def commit(self, write_set, body, applier, lock) -> ApplyResult:
+    def commit(self, write_set, body, applier=None, lock=None) -> ApplyResult:
         """Append the entry to the log. Returns its result once the primary and this host have applied it."""
         with self.cluster.lock:
             self.cluster.entries.append(body)

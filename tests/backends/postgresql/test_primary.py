@@ -57,7 +57,7 @@ def lose_proposal(host, monkeypatch):
     """Run ADD up to its proposal, which then gets no answer. Returns the entry."""
     bodies = []
 
-    def commit(write_set, body, applier, lock):
+    def commit(write_set, body, applier=None, lock=None):
         bodies.append(body)
         raise TransactionOutcomeUnknown("the node gave no answer", "id")
 

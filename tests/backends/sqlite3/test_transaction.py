@@ -34,7 +34,7 @@ class HoldingLog:
     def __init__(self):
         self.bodies = []
 
-    def commit(self, write_set, body, applier, lock):
+    def commit(self, write_set, body, applier=None, lock=None):
         self.bodies.append(body)
         raise Held
 
@@ -249,7 +249,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         def __init__(self, apply_result):
             self.apply_result = apply_result
 
-        def commit(self, write_set, body, applier, lock):
+        def commit(self, write_set, body, applier=None, lock=None):
             return self.apply_result
 
     from raftlog.apply.transactions.certify import ApplyResult
@@ -279,7 +279,7 @@ def test_a_single_statement_is_retried_until_it_commits(database):
         def __init__(self):
             self.left = 2
 
-        def commit(self, write_set, body, applier, lock):
+        def commit(self, write_set, body, applier=None, lock=None):
             if self.left:
                 self.left -= 1
                 other = decode_write_set(body)

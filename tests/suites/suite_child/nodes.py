@@ -34,7 +34,7 @@ class CountingLog(NodeLog):
         super().__init__()
         self._copies = copies
 
-    def commit(self, write_set, body, applier, lock):
+    def commit(self, write_set, body, applier=None, lock=None):
         self._copies.entries += 1
         self._copies.rows += write_set.row_count
         return super().commit(write_set, body, applier, lock)

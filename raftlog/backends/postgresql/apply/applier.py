@@ -414,7 +414,10 @@ class TransactionEntry(BaseEntry):
         if not is_view:  # a materialized view has no versions
             self._altered[name] = fingerprint
             index = self.index
-            self.versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
+            table_versions = TableVersions(
+                changed=index, schema_changed=index, all_rows=index, fingerprint=fingerprint, unhashed=unhashed
+            )
+            self.versions.set_table(name, table_versions)
 
     def finish(self) -> tuple[bytes, list[Group]]:
         self.versions.end_entry(self.index)

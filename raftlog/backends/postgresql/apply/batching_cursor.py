@@ -22,6 +22,7 @@ from psycopg.rows import tuple_row
 
 from raftlog.apply.failures import is_refusal
 from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.backends.postgresql.sql.literals import as_literal
 
 MAX_MESSAGE: Final = 1 << 20  # characters, beyond which the deferred statements are sent
 MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server
@@ -42,31 +43,8 @@ CHANGES_A_ROW: Final = Prediction(
 _PREPARED: Final = r"SELECT name FROM pg_prepared_statements WHERE name LIKE 'raftlog\_%'"
 
 
-def _literal(value: Any) -> str:
-    if value is None:
-        return "NULL"
-    text = value if type(value) is str else _text(value)
-    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
-
-
-def _text(value: Any) -> str:
-    if isinstance(value, bytes):
-        return "\\x" + value.hex()
-    if isinstance(value, list):
-        return "{" + ",".join(map(_element, value)) + "}"
-    return str(value)
-
-
-def _element(value: Any) -> str:
-    if type(value) is int:
-        return str(value)
-    if value is None:
-        return "NULL"
-    return '"' + _text(value).replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-
 class BatchingCursor(psycopg.Cursor[Any]):
-    """The applier's cursor. Outside transaction(), it defers nothing."""
+    """The applier's cursor, which sends several statements in one message. Outside transaction(), it defers nothing."""
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         super().__init__(connection, row_factory=tuple_row)
@@ -77,7 +55,10 @@ class BatchingCursor(psycopg.Cursor[Any]):
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
-        """Raises RetryBatch if a prediction was wrong. Call deallocate() after any exception."""
+        """Run the block in a transaction, and defer its statements until a result is needed or the block ends.
+
+        Raises RetryBatch if a prediction was wrong. Call deallocate() after any exception.
+        """
         self.defers = True
         self._deferred = ["BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"]
         self._size = 0
@@ -99,16 +80,22 @@ class BatchingCursor(psycopg.Cursor[Any]):
             self.execute(sql.encode(), parameters)
             return
         name = self._names.get((sql, prediction)) or self._prepare(sql, len(parameters), prediction)
-        call = f"EXECUTE {name}({','.join(map(_literal, parameters))})" if parameters else f"EXECUTE {name}"
+        arguments = ",".join(map(as_literal, parameters))
+        call = f"EXECUTE {name}({arguments})" if parameters else f"EXECUTE {name}"
         self._deferred.append(call)
         self._size += len(call)
         if self._size > MAX_MESSAGE:
             self._send()
 
-    def _prepare(self, sql: str, count: int, prediction: Prediction) -> str:
+    def _prepare(self, sql: str, parameter_count: int, prediction: Prediction) -> str:
+        """Defer a PREPARE for the statement, and return the name that it will have."""
+        placeholders = tuple(f"${number}" for number in range(1, parameter_count + 1))
+        text_sql = sql.replace("%b::", "%s::")  # EXECUTE takes literals, so no parameter is binary
         try:
-            numbered = sql.replace("%b::", "%s::") % tuple(f"${number + 1}" for number in range(count))
-        except (TypeError, ValueError) as error:  # the entry's result is whatever psycopg makes of this statement
+            numbered = text_sql % placeholders
+        except (TypeError, ValueError) as error:
+            # The placeholders do not match the parameters. Apply the batch again without deferring, so that psycopg
+            # interprets the statement and decides the entry's result.
             raise RetryBatch(Mode.GUARDED) from error
         name = f"raftlog_{len(self._names)}"
         self._names[sql, prediction] = name
@@ -150,17 +137,17 @@ class MetadataCursor:
 
     rowcount = 1
 
-    def __init__(self, pipeline: BatchingCursor) -> None:
-        self._pipeline = pipeline
-        self.fetchone = pipeline.fetchone
-        self.fetchall = pipeline.fetchall
+    def __init__(self, cursor: BatchingCursor) -> None:
+        self._cursor = cursor
+        self.fetchone = cursor.fetchone
+        self.fetchall = cursor.fetchall
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> None:
         if sql.startswith("SELECT"):
-            self._pipeline.execute(sql, parameters)
+            self._cursor.execute(sql, parameters)
         else:
-            self._pipeline.defer(sql, parameters, CHANGES_A_ROW if sql.startswith("UPDATE") else SUCCEEDS)
+            self._cursor.defer(sql, parameters, CHANGES_A_ROW if sql.startswith("UPDATE") else SUCCEEDS)
 
     def executemany(self, sql: str, rows: Iterable[Sequence[Any]]) -> None:
         for parameters in rows:
-            self._pipeline.defer(sql, parameters)
+            self._cursor.defer(sql, parameters)

@@ -6,10 +6,12 @@ finds what the old one has left.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.raft.consensus.entries import KEY
+
+FETCH_SIZE: Final = 64  # the most commands that one query returns
 
 
 def add(cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> None:
@@ -21,4 +23,4 @@ def add(cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> No
 def select_oldest(project_schema: str) -> str:
     """Return the query for the next commands to run, as the fields of a batch.Entry."""
     table = f"{quoted(project_schema)}.raftlog_commands"
-    return f"SELECT entry_index, term, log_time, payload FROM {table} ORDER BY entry_index LIMIT 64"
+    return f"SELECT entry_index, term, log_time, payload FROM {table} ORDER BY entry_index LIMIT {FETCH_SIZE}"

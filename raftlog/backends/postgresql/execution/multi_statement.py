@@ -6,17 +6,25 @@ All results are left on the cursor, as psycopg does. Rule: transaction statement
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.execution import transaction_statements
-from raftlog.backends.postgresql.execution.call import Call
+from raftlog.backends.postgresql.execution.call import Call, Send
 from raftlog.backends.postgresql.sql.statements import CONTROL, describe
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 
 
-def run(transaction: Transaction, call: Call, execute: Callable[..., None]) -> None:
-    """`execute` is StatementInterceptor.execute(), which gets each of the statements."""
+class Execute(Protocol):
+    """The signature of StatementInterceptor.execute(), which routes and runs one statement."""
+
+    def __call__(
+        self, query: str, parameters: Any, cursor: Any, send: Send, *, is_many: bool, is_part: bool
+    ) -> None: ...
+
+
+def run(transaction: Transaction, call: Call, execute: Execute) -> None:
+    """Pass each statement of the call to `execute`, and leave all their results on the call's cursor."""
     collector = psycopg_internals.ResultCollector(call.cursor)
     row_counts = []
 
@@ -37,13 +45,18 @@ def run(transaction: Transaction, call: Call, execute: Callable[..., None]) -> N
             run_part(part)
 
     collector.finish()
-    psycopg_internals.set_rowcount(call.cursor, row_counts[0])  # the result of a large statement does not have it
+    # finish() takes the row count from the first result. If that statement was replicated as SQL (large_statements.py),
+    # its result is a placeholder without a count, so restore the count that it reported.
+    psycopg_internals.set_rowcount(call.cursor, row_counts[0])
 
 
 def _run_with_implicit_transactions(
     transaction: Transaction, parts: tuple[str, ...], run_part: Callable[[str], None]
 ) -> None:
-    """As in PostgreSQL, statements outside an explicit transaction form an implicit one, which BEGIN makes explicit."""
+    """Run statements that include transaction control, such as BEGIN or COMMIT.
+
+    As in PostgreSQL, statements outside an explicit transaction form an implicit one, which BEGIN makes explicit.
+    """
     is_implicit = False
     try:
         for part in parts:

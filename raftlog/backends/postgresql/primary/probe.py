@@ -30,7 +30,13 @@ SELECT raftlog.probe({}, {}); COMMIT"""
 _SQL: Final = load_sql(
     __name__, options=gate.OPTIONS, lock_class=gate.LOCK_CLASS, current_row=CURRENT_ROW, behind=gate.BEHIND
 )
-_CAUSES: Final = {"53100": "disk_full", "53200": "no_prepared_transactions", gate.BEHIND: "behind", "55P03": "timeout"}
+# Failure.cause by SQLSTATE.
+_CAUSES: Final = {
+    errors.DiskFull.sqlstate: "disk_full",
+    errors.OutOfMemory.sqlstate: "no_prepared_transactions",  # how PostgreSQL reports max_prepared_transactions
+    errors.LockNotAvailable.sqlstate: "timeout",
+    gate.BEHIND: "behind",
+}
 # libpq gives no SQLSTATE for a connection that failed. In other languages, only the text names this cause.
 _NO_CONNECTIONS: Final = re.compile("too many (clients|connections)|remaining connection slots")
 

@@ -69,7 +69,8 @@ class Survey(NamedTuple):
     def describe_failure(self, server: str) -> str:
         errors = self.errors.get(server, {})
         failing = sorted(set(self.voters) - set(self.committers(server)))
-        reason = next(filter(None, map(errors.get, failing)), "no answer")
+        reported = [errors[voter] for voter in failing if errors.get(voter)]
+        reason = reported[0] if reported else "no answer"
         return f"{' and '.join(failing)} cannot commit on its database server: {reason}"
 
 
@@ -103,7 +104,7 @@ class PrimaryReview(Component):
 
     @request(MOVE_REQUEST)
     def _note_move(self, arguments: dict[str, Any]) -> None:
-        """Any voter may be the next to decide, so each knows the number of "moves" in the current series."""
+        """Record the number of "moves" in the current series, because any voter may be the next to decide."""
         self._backoff = MoveBackoff(int(arguments["moves"]), clock.monotonic())
 
     def _main(self, set_status: SetStatus) -> None:
@@ -118,6 +119,7 @@ class PrimaryReview(Component):
             self.stopping.wait(PAUSE)
 
     def _survey(self, servers: Collection[str]) -> Survey:
+        """Have each voter that answers probe the database servers of these members."""
         voters = self._state.raft.configuration.voters
         addresses = in_parallel(lambda voter: self._ask(voter, ADDRESS_REQUEST, {}, PEER_TIMEOUT), voters, PEER_TIMEOUT)
         arguments = {"addresses": {server: addresses[server] for server in servers if server in addresses}}
@@ -131,7 +133,10 @@ class PrimaryReview(Component):
         return survey
 
     def _review(self) -> None:
-        """All servers are probed at the same time, so that a stall of all hosts is not blamed on one."""
+        """Hand over leadership if a majority cannot commit on this host's server, but can on another.
+
+        All servers are probed at the same time, so that a stall of all hosts is not blamed on one.
+        """
         survey = self._survey(self._state.raft.configuration.voters)
         if survey.can_serve(self._node_id) or clock.monotonic() < self._backoff.allowed_at:
             return
@@ -156,6 +161,7 @@ class PrimaryReview(Component):
         in_parallel(lambda voter: self._ask(voter, MOVE_REQUEST, arguments, PEER_TIMEOUT), survey.voters, PEER_TIMEOUT)
 
     def _recheck(self) -> None:
+        """Make this node eligible to lead again once a majority can commit on its server and any delay has passed."""
         survey = self._survey([self._node_id])
         if not survey.can_serve(self._node_id):
             self._state.prefer_other_leader("commits_fail", survey.describe_failure(self._node_id))

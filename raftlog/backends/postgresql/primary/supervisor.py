@@ -17,8 +17,8 @@ from django.db import connections
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.apply.transactions.versions import decode_recent
-from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Abort, Primary, WriteSet, encode_write_set
+from raftlog.apply.transactions.versions import Recent, decode_recent
+from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, Abort, Primary, WriteSet, encode_write_set
 from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.sessions.connection_parameters import node_parameters, published_address
@@ -64,7 +64,7 @@ class PrimarySupervisor(Component):
         self._log = ServerLog(service, timeout=1.0)
         self._connection: WatchedConnection | None = None
         self._gate: Gate | None = None  # on that connection
-        self._own = ""  # the schema of raftlog's tables
+        self._quoted_schema = ""  # the schema of raftlog's tables
         self._problem = ""
         self._ready_term = 0  # the last term in which this node was ready to take over
         self._ready_at = 0.0  # when that began
@@ -86,7 +86,7 @@ class PrimarySupervisor(Component):
         if self.is_primary and not self._problem and self._service.best_successor():
             self._state.prefer_other_leader("busy", "it is stopping")
         reasons = self._state.reasons_not_to_lead
-        while self.is_primary and clock.monotonic() < deadline and (reasons["busy"] or not self._leads()):
+        while self.is_primary and clock.monotonic() < deadline and (reasons["busy"] or self._has_other_leader()):
             self.wake()
             clock.sleep(SHORT_INTERVAL)
 
@@ -104,13 +104,15 @@ class PrimarySupervisor(Component):
             with self._connect() as connection:
                 return Gate(connection).drain(DRAIN_TIME) or bool(self._state.reasons_not_to_lead["commits_fail"])
         except psycopg.Error:
+            # This server is probably down, so the leader must not wait for its transactions. Ending the epoch is safe
+            # either way, because it aborts those that remain.
             return True
 
     def _connect(self) -> WatchedConnection:
         return WatchedConnection.connect(**self._parameters, autocommit=True)
 
-    def _leads(self) -> bool:
-        return self._state.raft.leader_id in ("", self._node_id)
+    def _has_other_leader(self) -> bool:
+        return self._state.raft.leader_id not in ("", self._node_id)
 
     def _main(self, set_status: Callable[[str], None]) -> None:
         with marked_as_running(self._settings.data_dir):
@@ -151,33 +153,53 @@ class PrimarySupervisor(Component):
             self._connection = self._connect()
             self._restart_timeout()
             gate = Gate(self._connection)
-            self._own = quoted(own_schema(self._connection.cursor()))
+            self._quoted_schema = quoted(own_schema(self._connection.cursor()))
             self._gate = gate
         return self._gate
 
     def _check(self) -> bool:
-        """Do what is due. Returns whether the primary is about to change."""
+        """Follow the primary in the log, and take over if this node leads. Returns whether it is about to change."""
         gate = self._ensure_connected()
-        sql = f"SELECT versions FROM {self._own}.raftlog_appliedindex {CURRENT_ROW}"
-        ((versions,),) = gate.connection.execute(sql.encode())
-        recent = decode_recent(versions)
-        before = self.primary
+        recent = self._refresh(gate)
         primary = recent.primary
-        self.primary = primary
-        if primary != before:
-            self.on_change()
-        is_open = False
+
+        is_open = False  # whether transactions can begin on this host's server
         if primary is not None and self.is_primary:
             is_open = primary.address == self._address and gate.is_open(primary.epoch)
-            for gid in gate.abandoned(self._settings.proposal_timeout):
-                self._propose(Abort(gid))
+            self._abort_abandoned(gate)
+
         with self._state.monitor:
             raft = self._state.raft
             is_ready = _is_ready(raft)
             term = raft.current_term
             is_changing = bool(raft.leader_id) and (primary is None or raft.leader_id != primary.node_id)
-        if not is_ready or (is_open and len(recent.aborted) <= MAX_ABORTED):
-            return is_changing and self._state.raft.leadership is not None
+
+        # A leader that is already the primary also needs one if its gate is closed or its address has changed, or to
+        # empty the list of aborted transactions.
+        needs_new_epoch = not is_open or len(recent.aborted) > MAX_ABORTED
+        if is_ready and needs_new_epoch:
+            self._take_over(primary, gate, term, is_open=is_open)
+            return True
+        return is_changing and self._state.raft.leadership is not None
+
+    def _refresh(self, gate: Gate) -> Recent:
+        """Update `primary` from what this host has applied, and return the versions that name it."""
+        sql = f"SELECT versions FROM {self._quoted_schema}.raftlog_appliedindex {CURRENT_ROW}"
+        ((versions,),) = gate.connection.execute(sql.encode())
+        recent = decode_recent(versions)
+        previous = self.primary
+        self.primary = recent.primary
+        if recent.primary != previous:
+            self.on_change()
+        return recent
+
+    def _abort_abandoned(self, gate: Gate) -> None:
+        """Abort abandoned prepared transactions through the log, because their own entries may still be committed."""
+        for gid in gate.abandoned(self._settings.proposal_timeout):
+            self._propose(Abort(gid))
+
+    def _take_over(self, primary: Primary | None, gate: Gate, term: int, *, is_open: bool) -> None:
+        """Propose a new epoch on this host's server, unless the transactions of the current one need more time."""
         if self._ready_term != term:
             self._ready_term = term
             self._ready_at = clock.monotonic()
@@ -185,7 +207,6 @@ class PrimarySupervisor(Component):
             step = Primary(self._node_id, self._address, primary.epoch if primary else 0)
             if self._propose(step, CHANGES_PRIMARY):
                 logger.info("%s is the primary", self._node_id, extra=log_fields("became_primary", node=self._node_id))
-        return True
 
     def _is_drained(self, primary: Primary, gate: Gate, *, is_open: bool) -> bool:
         """Return whether the old epoch may end, because its transactions have finished or cannot."""
@@ -210,10 +231,10 @@ class PrimarySupervisor(Component):
             return progress is not None and progress.acked_round > 0
 
     def _propose(self, step: Primary | Abort, flags: int = 0) -> bool:
-        """Return False if the outcome is not known. The next check then finds out whether it is still needed."""
-        write_set = WriteSet(FORMAT, 0, flags, [], [step], [], [])
+        """Commit a step. Returns False if the outcome is unknown; the next check shows whether it is still needed."""
+        write_set = WriteSet.of_steps([step], flags=flags)
         try:
-            self._log.commit(write_set, encode_write_set(write_set), None, None)
+            self._log.commit(write_set, encode_write_set(write_set))
         except RaftlogError:
             return False
         finally:

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import psycopg
+
 from raftlog.sql.files import load_sql
 
 # The prefix of an index that CREATE INDEX CONCURRENTLY is building. Other hosts may not have it yet.
@@ -17,6 +19,6 @@ _SQL: Final = load_sql(__name__, unfinished_prefix=UNFINISHED_INDEX)
 SEARCH_EVERY_SCHEMA: Final = _SQL["search_every_schema"]
 
 
-def computed_values(cursor: Any, table: int) -> dict[str, str]:
+def computed_values(cursor: psycopg.Cursor[Any], table: int) -> dict[str, str]:
     """Return the SQL of each value computed from a row, by label. `table` is an OID."""
     return dict(sorted(cursor.execute(_SQL["computed_values"], {"table": table}).fetchall()))

@@ -12,7 +12,7 @@ from __future__ import annotations
 import gzip
 from collections.abc import Collection
 from contextlib import suppress
-from typing import IO, Any, Final
+from typing import IO, Any, Final, NamedTuple
 
 import psycopg
 
@@ -27,16 +27,28 @@ _WITHOUT_TRIGGERS: Final = "SET session_replication_role = replica; SET raftlog.
 _WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\n"
 
 
+class _ExtensionTable(NamedTuple):
+    extension: str
+    schema: str
+    name: str
+    is_replicated: bool
+
+
+def _extension_tables(connection: psycopg.Connection[Any]) -> list[_ExtensionTable]:
+    return [_ExtensionTable(*row) for row in connection.execute(_SQL["extension_tables"].encode()).fetchall()]
+
+
 def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str]:
     """Write the start of a dump. Returns the options that make pg_dump leave out the rows of these tables."""
-    rows = connection.execute(_SQL["extension_tables"].encode()).fetchall()
-    tables = {f"{quoted(schema)}.{quoted(table)}": is_replicated for _, schema, table, is_replicated in rows}
+    tables = {
+        f"{quoted(table.schema)}.{quoted(table.name)}": table.is_replicated for table in _extension_tables(connection)
+    }
     replicated = [name for name, is_replicated in tables.items() if is_replicated]
     if replicated:
         connection.execute(
             "SET LOCAL datestyle = ISO; SET LOCAL intervalstyle = postgres; SET LOCAL extra_float_digits = 3"
         )
-        with gzip.GzipFile("", "wb", 1, file, mtime=0) as dump:
+        with gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=file, mtime=0) as dump:
             dump.write(heading("extensions", "EXTENSION"))
             dump.writelines(f"{sql}\n".encode() for (sql,) in connection.execute(_SQL["create_extensions"].encode()))
             dump.write(_WITHOUT_TRIGGERS.encode())
@@ -51,27 +63,26 @@ def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str
     return [f"--exclude-table-data={name}" for name in tables]
 
 
-def drop_extensions_missing_from(connection: psycopg.Connection[Any], counted: Collection[str]) -> bool:
-    """Drop each extension with a replicated table that is not in `counted`. Returns whether there was one.
+def drop_extensions_missing_from(connection: psycopg.Connection[Any], snapshot_tables: Collection[str]) -> bool:
+    """Drop each extension with a replicated table that is not in `snapshot_tables`. Returns whether there was one.
 
-    If a snapshot lacks such a table, no other host has its rows.
+    If a snapshot lacks such a table, no other host has its rows. The names are those of name_in_header().
     """
-    tables = connection.execute(_SQL["extension_tables"].encode()).fetchall()
-    others = {
-        extension
-        for extension, *name, is_replicated in tables
-        if is_replicated and name_in_header(*name) not in counted
+    extensions = {
+        table.extension
+        for table in _extension_tables(connection)
+        if table.is_replicated and name_in_header(table.schema, table.name) not in snapshot_tables
     }
-    for extension in others:
+    for extension in extensions:
         connection.execute(f"DROP EXTENSION IF EXISTS {quoted(extension)} CASCADE".encode())
-    return bool(others)
+    return bool(extensions)
 
 
 def reset(connection: psycopg.Connection[Any]) -> None:
     """Recreate the extensions that have replicated tables, if the role may, so that the log can fill those again."""
     statements = connection.execute(_SQL["create_extensions"].encode()).fetchall()
     with suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
-        if drop_extensions_missing_from(connection, ()):
+        if drop_extensions_missing_from(connection, snapshot_tables=()):
             connection.execute("".join(sql for (sql,) in statements).encode())
 
 

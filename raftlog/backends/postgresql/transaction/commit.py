@@ -341,7 +341,7 @@ class Commit:
         if origin is not None and origin.gid and not self.gid:  # its fragments, if any, are in the log by now
             self._mark_and_hold(origin.gid)
         self.is_proposed = origin is not None
-        return self._sender.log.commit(write_set, body, None, None)
+        return self._sender.log.commit(write_set, body)
 
     def _mark_and_hold(self, gid: str) -> None:
         """Insert the marker, and leave the transaction for the primary's node to commit."""

@@ -35,4 +35,4 @@ class InlineCommit(Commit):
         applier = self._sender.applier
         applier.has_rows = True
         self.is_proposed = write_set.origin is not None
-        return self._sender.log.commit(write_set, body, applier, None)
+        return self._sender.log.commit(write_set, body, applier)

@@ -15,7 +15,7 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import ExecStatus, TransactionStatus
 
-from raftlog.apply.transactions.write_set import FORMAT, Abort, WriteSet, encode_write_set
+from raftlog.apply.transactions.write_set import Abort, WriteSet, encode_write_set
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.primary.prepared import finish_prepared
@@ -53,11 +53,11 @@ def resolve(session: Session, gid: str, log: TransactionLog) -> None:
 
 def propose_abort(gid: str, log: TransactionLog) -> None:
     """Have the log end a prepared transaction. Without a leader that takes long, so another thread waits for it."""
-    write_set = WriteSet(FORMAT, 0, 0, [], [Abort(gid)], [], [])
+    write_set = WriteSet.of_steps([Abort(gid)])
 
     def propose() -> None:
         with suppress(RaftlogError):
-            log.commit(write_set, encode_write_set(write_set), None, None)
+            log.commit(write_set, encode_write_set(write_set))
 
     thread = threading.Thread(target=propose, name="raftlog-abort", daemon=True)
     with suppress(RuntimeError):  # the interpreter is exiting

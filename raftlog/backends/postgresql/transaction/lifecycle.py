@@ -135,7 +135,7 @@ class Transaction(BaseTransaction):
             self.internal_depth -= 1
 
     def _on_error(self, error: Exception) -> None:
-        """Raise another exception if the application should see that instead."""
+        """Handle an error in a request. Raises another exception if the application should see that instead."""
         if self.applies_log:
             self.applier.on_error(error)  # type: ignore[arg-type]
         elif isinstance(error, errors.SerializationFailure):
@@ -149,7 +149,7 @@ class Transaction(BaseTransaction):
             self._die_with_session(error)
 
     def _die_with_session(self, error: Exception) -> None:
-        """The open transaction has lost its session, or that is no longer on the primary."""
+        """Fail the open transaction, because its session is lost or is no longer on the primary."""
         fatal_error = error
         if isinstance(error, psycopg.Error) and (_reports_lost_primary(error) or self._is_failover(error)):
             reason = f"the transaction has ended with its primary: {str(error).strip()}"
@@ -169,10 +169,11 @@ class Transaction(BaseTransaction):
             raise fatal_error from error
 
     def _error_after_failover(self, conflict: PrimaryLost) -> Exception:
-        """A conflict invites a retry, which must not run without the state that the session had (rule: sessions)."""
+        """Return the conflict, or an error that is not retried if the session's state is lost (rule: sessions)."""
         with suppress(psycopg.OperationalError, ReadNotConfirmed):
             self.router.check_pin()
         if not self.router.has_lost_state:
+            # If the failover has closed the connection, let ensure_connection() replace it, so that the retry can run.
             self.router.is_failed_over = self.connection.closed
             return conflict
         error = psycopg.OperationalError(STATE_LOST)
@@ -241,7 +242,9 @@ class Transaction(BaseTransaction):
         try:
             with _noting_failure(writes=writes):
                 return self.router.begin(modes)
-        except (errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable):  # a new test database
+        except (errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable):
+            # Beginning a transaction uses raftlog's tables and functions. The node normally creates them, but a test
+            # database has no node, so its first transaction does.
             self.router.roll_back()
             self.applier.make_tables()
             return self.router.begin(modes)
@@ -325,6 +328,8 @@ class Transaction(BaseTransaction):
             raise
         finally:
             self._abandon()
+        # If the session's state was lost during a successful commit, the application has seen no error. Django must not
+        # replace the connection silently, so that the next statement fails instead of running without that state.
         self.is_loss_unreported = self.router.has_lost_state
 
     def _has_work_to_commit(self) -> bool:
@@ -356,7 +361,7 @@ class Transaction(BaseTransaction):
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if self._commit is None:  # upkeep, outside a transaction
-            return self.log.commit(write_set, body, None, None)
+            return self.log.commit(write_set, body)
         return self._commit.send_entry(write_set, body)
 
     # The end
@@ -402,6 +407,8 @@ class Transaction(BaseTransaction):
             self.current.check_session_state()
             self.router.release()
         if commit is not None and commit.is_applied and self.connection.closed:
+            # The transaction has committed although its connection was lost. Treat that as a failover, so that
+            # ensure_connection() replaces the connection unless it had state (rule: sessions).
             self.router.is_failed_over = True
 
     def close(self) -> None:

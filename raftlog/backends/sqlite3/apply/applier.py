@@ -16,7 +16,7 @@ from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.write_set import FORMAT, Captured, WriteSet
+from raftlog.apply.transactions.write_set import Captured, WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import Versions
@@ -66,7 +66,7 @@ class TransactionApplier(BaseApplier):
     ) -> None:
         """Update versions and fingerprints for the rows that a command has changed through this connection."""
         self.versions.open()
-        entry = self.new_entry(index, WriteSet(FORMAT, 0, 0, [], [], [], []))
+        entry = self.new_entry(index, WriteSet.of_steps([]))
         has_statements = entry.captured(changes, table_schemas)
         entry.record()
         if has_statements:

@@ -109,8 +109,9 @@ class EntryChanges:
         self.feed.captured(table_schema, operation, values)
         if operation == UPDATE:
             width = len(table_schema.columns)
-            images = [values[:width], values[width:]]
-            difference = row_hash_as_int(images[1]) - row_hash_as_int(images[0])
+            old, new = values[:width], values[width:]
+            images = [old, new]
+            difference = row_hash_as_int(new) - row_hash_as_int(old)
         elif operation == INSERT:
             images = [values]
             difference = row_hash_as_int(values)
@@ -177,7 +178,10 @@ class EntryChanges:
             if on_origin is not None and on_origin.sum not in (None, fingerprint):
                 self.unlike_origin.append(name)
             self._new_fingerprints[name] = fingerprint
-            self._versions.set_table(name, TableVersions(index, index, index, fingerprint, unhashed=unhashed))
+            table_versions = TableVersions(
+                changed=index, schema_changed=index, all_rows=index, fingerprint=fingerprint, unhashed=unhashed
+            )
+            self._versions.set_table(name, table_versions)
         self._versions.open().last_schema = index
 
     def _adopt_rows(
@@ -185,12 +189,16 @@ class EntryChanges:
     ) -> tuple[bytes, int]:
         """Give a table the rows that the entry has for it. Returns its TableVersions.fingerprint and `unhashed`."""
         if on_origin is None:
+            # The entry does not describe the table, as after a command's statements, so hash this host's rows.
             return sum_of(rows.images(table_schema)), 0
         if on_origin.sum is not None:
+            # The origin has hashed its rows. If this host's differ, it takes the origin's values.
             return adopt(rows, on_origin), 0
         if on_origin.is_unchanged:
+            # The statements have left every row as it was, so the fingerprint still holds.
             current = self._versions.table(name)
             return current.fingerprint, current.unhashed
+        # The rows have changed alike on every host. The origin has not read them, so the background scan hashes them.
         return EMPTY, self._index
 
     def finish(self) -> tuple[bytes, list[Group]]:
