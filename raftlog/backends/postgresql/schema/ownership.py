@@ -1,4 +1,4 @@
-"""Divides raftlog's own objects between the project's role and the node's, if the node has one of its own (rule: roles).
+"""Divides raftlog's objects between the project's role and the node's, if the node has one of its own (rule: roles).
 
 This runs on the connection that applies the log, outside a transaction.
 """

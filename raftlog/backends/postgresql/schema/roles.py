@@ -185,7 +185,7 @@ def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> s
 
 
 def _fix(server: ServerRoles, before_role: str, after_role: str) -> str:
-    """Never advise to give the site's own role more privileges, which would defeat the project's access rules."""
+    """Never advise to give the project's role more privileges, which would defeat its access rules."""
     if server.node_role != server.project_role:
         return f"As a superuser, run: {before_role}{quoted(server.node_role)}{after_role}"
     name = f"{server.project_role}_node"

@@ -42,7 +42,7 @@ def describe(settings: Settings, timeout: float) -> Found:
     from raftlog.backends.postgresql.sessions import connection_parameters
 
     try:
-        found = _inspect(_own_parameters(settings) | connection_parameters.direct_parameters(), timeout)
+        found = _inspect(_local_parameters(settings) | connection_parameters.direct_parameters(), timeout)
     except SettingsError as error:
         found = {"error": str(error).strip()}
     if found["error"]:
@@ -63,7 +63,7 @@ def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float
     """Connect to each published address as this host's applications would. A node's response to TRY."""
     from raftlog.backends.postgresql.sessions import connection_parameters
 
-    local_parameters = _own_parameters(settings)
+    local_parameters = _local_parameters(settings)
     timeout = min(timeout, MAX_TIMEOUT)
     parameters = {
         name: connection_parameters.parameters_for(local_parameters, each) for name, each in addresses.items()
@@ -72,7 +72,7 @@ def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float
     return {name: found.get(name, {"error": "the connection timed out"}) for name in addresses}
 
 
-def _own_parameters(settings: Settings) -> dict[str, Any]:
+def _local_parameters(settings: Settings) -> dict[str, Any]:
     return dict(connections[settings.database].get_connection_params())
 
 
