@@ -370,17 +370,21 @@ class TransactionEntry(BaseEntry):
         check_constraints.write_rows(self.cursor, table_schema.oid, partial(self._run_and_verify, table_schema, step))
 
     def _run_and_verify(self, table_schema: PostgreSQLTable, step: Replay) -> None:
+        """Run a replayed statement. Raises Refused unless it changes the same rows as on the primary."""
         self.applier.settings.switch_to_origin(step.settings)
-        proof = run_with_checksum(self.cursor, table_schema, step)
+        count, checksum = run_with_checksum(self.cursor, table_schema, step)
         self.applier.settings.switch_back()
-        if proof != (step.count, step.checksum):
+        if (count, checksum) != (step.count, step.checksum):
             reason = f"a statement changes other rows of table {step.table} than it did on the primary"
             raise Refused(ApplyStatus.CONFLICT, reason, (step.table, ()))
 
     # Fingerprints and the change feed
 
     def _record(self, origin: Origin, *, has_rows: bool) -> None:
-        """On the primary this must not touch the project's tables, which the next transaction may have locked."""
+        """Update the versions and fingerprints of the tables that the transaction has changed.
+
+        On the primary this must not touch the project's tables, which the next transaction may have locked.
+        """
         versions = self.versions
         index = self.index
         for name, difference in origin.differences.items():
@@ -432,7 +436,7 @@ class TransactionEntry(BaseEntry):
         return Unexplained(tables, None, reason, is_refusal=True) if self._differing else None
 
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
-        """The primary has accepted the transaction, so no entry explains why this host does not."""
+        """Report a refusal as divergence if the entry is certified, because the primary has accepted it."""
         tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
         table, key = row or (tables, None)
         return Unexplained(table, key, reason) if self.is_certified else None

@@ -62,12 +62,7 @@ class CommandRunner(Component):
         connection: Any = connections[self._alias]
         while not self.stopping.is_set():
             try:
-                while (
-                    self._supervisor.is_primary and not self.stopping.is_set() and (entries := self._queued(connection))
-                ):
-                    for entry in entries:
-                        set_status(f"running the command of entry {entry.index}")
-                        _run_until_committed(connection, entry)
+                self._run_queue(connection, set_status)
             except ApplyStopped as error:
                 self._service.stop_serving(str(error), NodeCannotApply)
                 self.stopping.wait()
@@ -80,6 +75,16 @@ class CommandRunner(Component):
             set_status("waiting for commands")
             self.wait_for_work()
         connection.close()
+
+    def _run_queue(self, connection: Any, set_status: Callable[[str], None]) -> None:
+        """Run the queued commands in order until none is left, another host is the primary, or the node stops."""
+        while self._supervisor.is_primary and not self.stopping.is_set():
+            entries = self._queued(connection)
+            if not entries:
+                return
+            for entry in entries:
+                set_status(f"running the command of entry {entry.index}")
+                _run_until_committed(connection, entry)
 
     @staleness.local_reads()
     def _queued(self, connection: Any) -> list[Entry]:

@@ -173,14 +173,15 @@ class Router:
         return session
 
     def release(self) -> None:
-        """The connection has become idle."""
+        """Return to the local session and restore its idle timeout, because the connection has become idle."""
         self._in_use = self.local
         self.local.resume_idle_timeout()
         self.drop_lost()
 
     def keep_busy(self, session: Session) -> None:
-        """The connection is using its other session, so idle_session_timeout must not end this one."""
-        is_due = 0 < session.idle_timeout < (clock.monotonic() - session.used_at) * PINGS_PER_IDLE_TIMEOUT
+        """Ping a session when due, so that idle_session_timeout does not end it while the other one is in use."""
+        idle_time = clock.monotonic() - session.used_at
+        is_due = 0 < session.idle_timeout < idle_time * PINGS_PER_IDLE_TIMEOUT
         if is_due and session.status is TransactionStatus.IDLE:
             session.used_at = clock.monotonic()
             with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):  # its next use reports that
@@ -212,7 +213,7 @@ class Router:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         self._is_cancelled = False
         primary = _primaries.get(self.local.database)
-        index = 0 if self._has_everything(primary) else self.log.read_index()
+        index = 0 if self._is_up_to_date(primary) else self.log.read_index()
         deadline = clock.monotonic() + self.log.timeout
         reason = "the cluster has no primary"
         while True:
@@ -257,11 +258,11 @@ class Router:
         """
         session = self.last
         # A server that ends an idle session first sends an error. Only begin() can then continue on a new one.
-        if not self._has_everything(self._primary) or session.connection.has_input():
+        if not self._is_up_to_date(self._primary) or session.connection.has_input():
             return None
         session.connection.watch = self._watch
         self.use(session)
-        return Begun(session, session.epoch, 0, session.schema.version, can_prepare=True)
+        return Begun(session, session.epoch, base=0, schema_version=session.schema.version, can_prepare=True)
 
     @property
     def can_resume(self) -> bool:
@@ -273,7 +274,10 @@ class Router:
         return is_current and session.can_prepare and not (session.is_pinned or session.has_temporary)
 
     def _close_if_terminated(self, error: Exception) -> None:
-        """pg_terminate_backend() with the process ID that the application knows must end its whole connection."""
+        """Close the connection if its remote session has ended without a failover.
+
+        pg_terminate_backend() with the process ID that the application knows must end its whole connection.
+        """
         remote = self._remote
         if self.is_pid_known and remote is not None and remote.connection.closed and isinstance(error, psycopg.Error):
             age = clock.monotonic() - remote.opened_at
@@ -321,7 +325,7 @@ class Router:
 
         If this host was the primary, its node has ended the session before it confirms the read.
         """
-        if accepts_lease and self._has_everything(self._primary):
+        if accepts_lease and self._is_up_to_date(self._primary):
             return
         self.log.read_index()
         if self.last is self.local:
@@ -339,11 +343,11 @@ class Router:
             self.local.run(f"SELECT raftlog.require_open({begun.epoch})")
 
     def _watch(self) -> None:
-        """Called while a statement waits, which it would do forever if the primary or its node were gone."""
+        """Confirm the primary while a statement waits, which it would do forever if that or its node were gone."""
         self.log.wake_node()
         self.confirm()
 
-    def _has_everything(self, primary: Primary | None) -> bool:
+    def _is_up_to_date(self, primary: Primary | None) -> bool:
         """Return whether the leader confirms that no host is ahead of this primary (rule: primary first)."""
         return primary is not None and self.log.confirm_primary() == primary.epoch
 
@@ -352,7 +356,10 @@ class Router:
         return "" if primary.node_id == self.log.node_id else primary.address
 
     def _require_pin(self, primary: Primary | None) -> None:
-        """Another host may have been the primary since the session's epoch, and have granted its lock to others."""
+        """Close the connection and raise an error if the session that pins it cannot continue on this primary.
+
+        Another host may have been the primary since the session's epoch, and have granted its lock to others.
+        """
         session = self.last
         if primary is None or not session.is_pinned:
             return
@@ -362,6 +369,7 @@ class Router:
             raise psycopg.OperationalError(STATE_LOST)
 
     def _session_for(self, primary: Primary) -> Session:
+        """Return the session on the primary's server, and open it if necessary."""
         self._require_pin(primary)
         address = self._address_of(primary)
         if self._remote is not None and self._remote.address != address:
@@ -373,15 +381,16 @@ class Router:
         return self._remote or self.local
 
     def _attach(self, remote: Session) -> None:
-        here = self.local.connection
-        there = remote.connection
-        there.local_transaction = here.local_transaction
-        there.watch = self._watch
-        there.add_notice_handler(self._forward_notice)
+        """Make a new session the remote one, and note whether it needs the local session's settings."""
+        local_connection = self.local.connection
+        remote_connection = remote.connection
+        remote_connection.local_transaction = local_connection.local_transaction
+        remote_connection.watch = self._watch
+        remote_connection.add_notice_handler(self._forward_notice)
         self._remote = remote
         self.last = remote
         differs = any(
-            here.pgconn.parameter_status(name) != there.pgconn.parameter_status(name)
+            local_connection.pgconn.parameter_status(name) != remote_connection.pgconn.parameter_status(name)
             for name in (b"TimeZone", b"client_encoding", b"default_transaction_read_only")
         )
         self._is_copied = not (differs or self.local.has_settings)
@@ -408,8 +417,8 @@ class InlineRouter(Router):
 
     @forks.using_node
     def begin(self, modes: str) -> Begun:
-        base, schema_version, _ = self.local.fetch_row(f"{_await_entry(0, 0)}; BEGIN {modes}; {START}")
-        return Begun(self.local, 0, base, schema_version, can_prepare=False)
+        base, schema_version, _ = self.local.fetch_row(f"{_await_entry(index=0, epoch=0)}; BEGIN {modes}; {START}")
+        return Begun(self.local, epoch=0, base=base, schema_version=schema_version, can_prepare=False)
 
     def check_pin(self) -> None:
         """The local session is the only one."""

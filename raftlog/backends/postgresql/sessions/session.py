@@ -123,7 +123,7 @@ class Session:
         self.has_unlisted_state |= Effect.UNLISTED in effects
 
     def note_state(self) -> None:
-        """Call this outside a transaction, after a statement that may have left something in the session."""
+        """Ask the server what a statement has left in the session. Call this outside a transaction."""
         ((self.has_temporary, self.has_lock, self.has_objects),) = settings.query(self.cursor, _SQL["session_state"])
 
     def has_ended(self) -> bool:
@@ -190,7 +190,7 @@ class Session:
             self.use_schema_version(None)
 
     def schema_changed(self) -> None:
-        """This connection has committed a change to the schema, or rolled one back."""
+        """Forget the cached catalog, after this connection has committed or rolled back a change to the schema."""
         _catalogs.pop(self.database, None)
         self.schema.forget()
         self._oids.clear()
@@ -219,7 +219,7 @@ class Session:
 
 
 def open_remote(connection_class: Any, parameters: dict[str, Any], address: str) -> Session:
-    """Raises psycopg.OperationalError."""
+    """Open a session on another host's server. Raises psycopg.OperationalError."""
     connection = connection_class.connect(**parameters_for(parameters, address), autocommit=True)
     session = Session(connection, address)
     session.run(KEEP_ALIVE)

@@ -174,7 +174,7 @@ def estimated_size(alias: str) -> Size:
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
-    """PostgreSQL does not report the free space of its server's disks."""
+    """Return no requirements, because PostgreSQL does not report the free space of its server's disks."""
     return []
 
 
@@ -196,7 +196,7 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
 
 
 def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
-    """Apply cancels the statement if it blocks a schema entry, so it gets a second attempt."""
+    """Run an ANALYZE or VACUUM. Apply cancels it if it blocks a schema entry, so it gets a second attempt."""
     with _session(alias, f"{statement.sql} failed") as connection:
         connection.execute("SELECT set_config('search_path', %s, false)", (statement.search_path,))
         connection.execute("SELECT set_config('role', %s, false)", (statement.role,))
@@ -209,7 +209,7 @@ def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], N
 def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], object]) -> None:
     """Run a long statement, and cancel it if `meanwhile` raises."""
     meanwhile()
-    with ThreadPoolExecutor(1, "raftlog-statement") as pool:
+    with ThreadPoolExecutor(max_workers=1, thread_name_prefix="raftlog-statement") as pool:
         running = pool.submit(connection.execute, sql.encode())
         try:
             while wait([running], POLL).not_done:
@@ -226,7 +226,11 @@ def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], 
 def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
     names = [name for (name,) in connection.execute(_SQL["project_schemas"]).fetchall()]
-    extensions = [row for row in connection.execute(_SQL["extensions"]).fetchall() if row[1] in names]
+    extensions = [
+        (extension, schema, is_relocatable)
+        for extension, schema, is_relocatable in connection.execute(_SQL["extensions"]).fetchall()
+        if schema in names
+    ]
     renamed = [f"{OLD}{number}" for number in range(len(names))]
     for name, new_name in zip(names, renamed, strict=True):
         connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {new_name}".encode())
@@ -257,6 +261,7 @@ def _restore(
         with connection.transaction():
             renamed = _rename_schemas(connection)
     except psycopg.errors.InsufficientPrivilege:
+        # The role may not move a schema or an extension aside, so drop the project's objects one by one instead.
         renamed = []
         for kind, name in connection.execute(_SQL["project_objects"]).fetchall():
             connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
@@ -298,7 +303,10 @@ def _scratch_database(alias: str) -> Iterator[str]:
 
 
 def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
-    """Prefer the template of Django's test databases, which may have extensions that only a superuser can create."""
+    """Return the options of CREATE DATABASE for a scratch database.
+
+    Prefer the template of Django's test databases, which may have extensions that only a superuser can create.
+    """
     if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
         return f"TEMPLATE {quoted(template)}"
     options = "SELECT format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
