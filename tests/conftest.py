@@ -1,13 +1,11 @@
 """What all tests share: their tiers, their order, repeatable examples, and failures that are printed at once."""
 
 import gc
-import math
 import os
 
 import hypothesis
 import pytest
 
-from raftlog.client import in_flight
 from raftlog.testing import pytest_plugin
 from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
@@ -59,12 +57,6 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
-
-
-@pytest.fixture(autouse=True)
-def _nothing_from_earlier_tests():
-    """The requests of one test must not make the next one confirm reads."""
-    in_flight._newest_at = -math.inf
 
 
 class FailuresAtOnce:

@@ -122,7 +122,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return self._is_replicated and self.connection is not None and self.connection.closed
 
     def ensure_connection(self) -> None:
-        """A lost connection fails until it is closed, unless a failover took nothing from it (rule: sessions)."""
+        """Reconnect after a failover, unless the application relied on session state, such as a temporary table.
+
+        Any other lost connection fails until it is closed, as on the stock backend (rule: sessions).
+        """
         if self._is_lost and not self.in_atomic_block:
             router = self.local_transaction.router
             router.drop_lost()

@@ -39,7 +39,7 @@ class GuardedCursor:
         if session.status is TransactionStatus.INERROR:  # it could not look up the OIDs of types
             return
         own_adapters = self._own_adapters or self.adapters
-        adapters = session.adapt(own_adapters)
+        adapters = session.adapters_for_server(own_adapters)
         if adapters is not self.adapters:
             self._own_adapters = own_adapters
             psycopg_internals.set_adapters(self, adapters)

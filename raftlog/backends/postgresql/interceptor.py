@@ -72,7 +72,7 @@ class StatementInterceptor:
             # If the transaction is still open, the application already relies on what no rollback would undo.
             current = transaction.current
             if current.effects.in_session:
-                current.session.assume(current.effects.in_session & OUTLASTS_ROLLBACK)
+                current.session.assume_effects(current.effects.in_session & OUTLASTS_ROLLBACK)
             if info.word in upkeep.COMMAND_KEYWORDS:
                 upkeep.after_statement(transaction, call.merged_sql())
 

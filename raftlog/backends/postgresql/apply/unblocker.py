@@ -44,7 +44,8 @@ class Unblocker(threading.Thread):
         self._pid = connection.pgconn.backend_pid
         self._parameters = parameters_of(connection)
         self._stopping = threading.Event()
-        # A new object for each open transaction, or None. The connection's thread assigns it without a lock.
+        # A new object for each open transaction, or None. Its identity tells whether the previous check saw the same
+        # transaction. The connection's thread assigns it without a lock.
         self._open: object = None
         self.timeout = BLOCKING_TIMEOUT  # likewise, for that transaction
         self._exempts_readers = exempts_readers

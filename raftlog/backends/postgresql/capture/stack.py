@@ -1,5 +1,8 @@
 """The client's side of change capture: a stack of the changes that the triggers have reported (triggers.py).
 
+The *top* of the stack is the value of the setting raftlog.capture, HEIGHT:HASH, which PostgreSQL restores on every kind
+of rollback.
+
 A rollback to a savepoint sends no message. Instead, each change names the top of the stack that it extends, and the
 commit reads the final top. If either is not on the stack, a message was lost or the setting was reset, and the
 transaction must not commit.
@@ -30,8 +33,8 @@ class Change(msgspec.Struct, array_like=True, gc=False):
     """One message of raftlog.add(), which describes the fields."""
 
     top: str  # the value of the setting after this change
-    kind: str
-    number: int
+    kind: str  # I, U or D for a row, T for a truncated table, S for a note about a statement
+    number: int  # the table's OID or, for S, the number of the note
     before: str
     after: str
     path: str

@@ -66,7 +66,7 @@ def _prepare_local_query(transaction: Transaction, info: StatementInfo) -> bool:
 
 
 def run(session: Session, call: Call) -> None:
-    """Raises errors.ReadOnlySqlTransaction if a query has tried to write."""
+    """Run a statement, read-only if it is a query. Raises errors.ReadOnlySqlTransaction if that tries to write."""
     info = call.info
     if info.kind is not StatementKind.READ or info.word in ("LOCK", "SHOW"):
         call.run_in(session)
@@ -105,6 +105,6 @@ def note_settings_changed(router: Router, session: Session, info: StatementInfo)
     router.settings_changed(session, is_certain=is_certain)
     if info.word in ("RESET", "DISCARD"):
         session.keep_alive()
-        session.note_state()
+        session.refresh_state()
     if info.word == "DISCARD":
         router.discard_elsewhere(session, info.words)

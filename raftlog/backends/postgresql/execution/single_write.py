@@ -95,7 +95,7 @@ def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
 def _send(transaction: Transaction, call: Call) -> bool:
     """Returns False if the message has failed for a reason that the statement would not meet on the usual path."""
     session = transaction.session
-    beginning = [f"{session.discarding_sequences(session.epoch)}BEGIN", START]
+    beginning = [f"{session.discard_sequences_sql(session.epoch)}BEGIN", START]
     if large_statements.may_be_large(session.schema, call):
         beginning.append(large_statements.row_limit())
     beginning.append(f"SELECT raftlog.admit({session.epoch}, {session.schema.version})")

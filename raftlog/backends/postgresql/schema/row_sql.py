@@ -25,7 +25,7 @@ def arrays(rows: Iterable[Sequence[Any]]) -> list[list[Any]]:
 
 @_cached
 def insert_one(table: PostgreSQLTable) -> str:
-    """Parameters: the image."""
+    """Return an INSERT of one row, with a parameter for each value of its image."""
     return _insert(table, ["%s"] * len(table.columns))
 
 

@@ -28,6 +28,8 @@ TRY: Final = "try_database_servers"
 Found = dict[str, Any]  # the result of describe(), or of one connection of try_servers()
 Attempts = dict[str, dict[str, Found]]  # the member whose server it is -> the member that connected -> the result
 
+# For example: no pg_hba.conf entry for host "10.0.0.2", user "shop", database "shop"
+_NO_HBA_ENTRY: Final = re.compile(r'pg_hba\.conf[^"]*"(?P<host>[^"]+)"[^"]*"(?P<role>[^"]+)"')
 _SQL: Final = load_sql(__name__)
 
 
@@ -99,11 +101,20 @@ def survey(settings: Settings, members: Mapping[str, str], timeout: float) -> tu
             return function(settings, timeout=timeout, **arguments)
         return ask(settings, request, {"timeout": timeout, **arguments}, target=members[node_id], timeout=timeout + 2)
 
+    # Describing a server takes two connections, one after the other. A node tries all other servers at once.
     servers = in_parallel(lambda name: run_on(name, DESCRIBE), members, 2 * timeout + 2)
     addresses = {name: server["address"] for name, server in servers.items() if not server["error"]}
-    others = {name: {other: each for other, each in addresses.items() if other != name} for name in sorted(servers)}
-    tried = in_parallel(lambda name: run_on(name, TRY, addresses=others[name]), others, timeout + 3)
-    return servers, {name: {by: tried[by][name] for by in sorted(tried) if by != name} for name in addresses}
+
+    def try_from(client_id: str) -> dict[str, Found]:
+        others = {server_id: address for server_id, address in addresses.items() if server_id != client_id}
+        results: dict[str, Found] = run_on(client_id, TRY, addresses=others)
+        return results
+
+    attempts: Attempts = {server_id: {} for server_id in addresses}
+    for client_id, results in sorted(in_parallel(try_from, sorted(servers), timeout + 3).items()):
+        for server_id, result in results.items():
+            attempts[server_id][client_id] = result
+    return servers, attempts
 
 
 def missing_lines(
@@ -122,8 +133,8 @@ def missing_lines(
         error = attempts[name]["error"] if name in attempts else None
         line = partial(hba_lines, server["database"], requires_tls=settings.uses_tls and server["ssl"] == "on")
         # The server names the address that it saw, which differs from the member's if its host has several.
-        if refused := re.search(r'pg_hba\.conf[^"]*"([^"]+)"[^"]*"([^"]+)"', error or ""):
-            hba += line(refused[2], refused[1], name)
+        if refused := _NO_HBA_ENTRY.search(error or ""):
+            hba += line(refused["role"], refused["host"], name)
         elif error is None or (error and not is_reached):
             hba += line(server["role"], parse_address(address)[1], f"{name}, not tested")
     return {file: lines for file, lines in (("postgresql.conf", conf), ("pg_hba.conf", hba)) if lines}

@@ -243,7 +243,7 @@ class Router:
         self.last = session
         session.connection.watch = self._watch
         self.use(session)
-        waiting = session.discarding_sequences(primary.epoch) + _await_entry(index, primary.epoch)
+        waiting = session.discard_sequences_sql(primary.epoch) + _await_entry(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
         begun = Begun(session, primary.epoch, *session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}"))
         session.epoch = primary.epoch

@@ -116,13 +116,13 @@ class Session:
         """Whether it has state that cannot be copied, so that all statements must run here."""
         return self.has_lock or self.has_objects or self.has_unlisted_state
 
-    def assume(self, effects: Effect) -> None:
-        """Count what a statement may have left here, until note_state() can ask."""
+    def assume_effects(self, effects: Effect) -> None:
+        """Count what a statement may have left here, until refresh_state() can ask."""
         self.has_lock |= Effect.LOCK in effects
         self.has_objects |= bool(effects & (Effect.OBJECT | Effect.PREPARED))
         self.has_unlisted_state |= Effect.UNLISTED in effects
 
-    def note_state(self) -> None:
+    def refresh_state(self) -> None:
         """Ask the server what a statement has left in the session. Call this outside a transaction."""
         ((self.has_temporary, self.has_lock, self.has_objects),) = settings.query(self.cursor, _SQL["session_state"])
 
@@ -133,7 +133,7 @@ class Session:
             self.connection.pgconn.consume_input()  # the end of the stream
         return bool(self.connection.closed)
 
-    def discarding_sequences(self, epoch: int) -> str:
+    def discard_sequences_sql(self, epoch: int) -> str:
         """Return SQL that drops the values which the session has cached in an earlier epoch (rule: sessions)."""
         if self.connection.has_pooler:
             return _SQL["discard_outdated_sequences"].format(epoch=epoch) + ";"
@@ -197,7 +197,7 @@ class Session:
 
     # Types
 
-    def adapt(self, adapters: AdaptersMap) -> AdaptersMap:
+    def adapters_for_server(self, adapters: AdaptersMap) -> AdaptersMap:
         """Return adapters for this server, given some that have the OIDs of any server for the project's own types."""
         oids = psycopg_internals.loader_oids(adapters)
         if max(oids, default=0) < FIRST_OWN_OID:

@@ -137,7 +137,7 @@ class CurrentTransaction:
         left = self.effects.in_session
         if self.effects.may_pin:
             left |= Effect.OBJECT
-        self.session.assume(left)
+        self.session.assume_effects(left)
         if Effect.SETTING in left:
             self.router.settings_changed(self.session)
 
@@ -152,7 +152,7 @@ class CurrentTransaction:
                 session.keep_alive()
                 self.router.use(self.router.local)
             if effects.may_pin or effects.ran_code or effects.in_session & LISTED:
-                session.note_state()
+                session.refresh_state()
             # A second call has nothing left to ask.
             effects.sets_context = False
             effects.may_pin = False

@@ -20,5 +20,5 @@ SELECT
         JOIN pg_class c ON c.oid = inhrelid
         WHERE relkind = 'r' AND NOT has_table_privilege(c.oid, 'SELECT')
     )
-    -- Another BEFORE TRUNCATE trigger may write rows after raftlog's has run.
+    -- Another BEFORE TRUNCATE trigger may write rows after raftlog's has run. 34 is BEFORE (2) and TRUNCATE (32).
     OR EXISTS (SELECT FROM pg_trigger WHERE tgtype & 34 = 34 AND tgname <> 'raftlog_truncate');
