@@ -1,6 +1,7 @@
 """A primary that runs but cannot commit is replaced, unless no other server would do better (rule: primary health)."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -87,6 +88,19 @@ def test_a_sick_primary_is_replaced_and_stays_ineligible_until_it_has_recovered(
     a.manage("raft", "transfer", "a")
     cluster.wait_all_applied(60)
     a.manage("raft", "digest")
+
+
+def test_a_leader_that_was_elected_for_another_reason_does_not_wait_for_a_sick_primary(cluster):
+    a, b, c = cluster
+    a.application.run("BEGIN", "SELECT 1")  # the next leader would wait a minute for this transaction
+    with ThreadPoolExecutor() as executor:
+        transfer = executor.submit(a.manage, "raft", "transfer", "b", timeout=120)  # it waits for the primary to move
+        cluster.wait_for_leader(60, other_than=["a"])
+        assert b.status()["primary"]["node_id"] == "a"
+        with server_faults.no_prepared_transactions(a.server):
+            wait_until(lambda: b.status()["primary"]["node_id"] == "b", "the leader is the primary", timeout=40)
+            write_on(c)
+        transfer.result()
 
 
 def test_a_single_host_that_cannot_commit_fails_its_readiness_probe(cluster):

@@ -137,7 +137,11 @@ class PrimaryReview(Component):
 
         All servers are probed at the same time, so that a stall of all hosts is not blamed on one.
         """
+        primary = self._supervisor.primary
         survey = self._survey(self._state.raft.configuration.voters)
+        if primary is not None and not survey.can_serve(primary.node_id):
+            # This node may have been elected for another reason, and still be waiting for that primary to drain.
+            self._supervisor.failing_epoch = primary.epoch
         if survey.can_serve(self._node_id) or clock.monotonic() < self._backoff.allowed_at:
             return
         reason = survey.describe_failure(self._node_id)

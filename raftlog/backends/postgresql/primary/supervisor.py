@@ -48,11 +48,12 @@ MAX_ABORTED: Final = 100  # transactions in one epoch. Every apply transaction w
 
 
 class PrimarySupervisor(Component):
-    """The `primary` thread owns all fields. Other threads read `primary` without a lock."""
+    """The `primary` thread owns all fields. Other threads read `primary` and set `failing_epoch` without a lock."""
 
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check
+        self.failing_epoch = 0  # one in which a majority has been unable to commit (review.py)
         self.on_change: Callable[[], None] = lambda: None
         self._settings = settings
         self._service = service
@@ -221,7 +222,8 @@ class PrimarySupervisor(Component):
             is_drained = True
             with suppress(RaftlogError, OSError):
                 is_drained = self._ask(primary.node_id, "drain_primary", {}, DRAIN_TIME + 1.0)
-            is_drained |= now > self._ready_at + DRAIN_LIMIT
+            # A primary on which commits fail may never finish its transactions, and nobody can write meanwhile.
+            is_drained |= primary.epoch == self.failing_epoch or now > self._ready_at + DRAIN_LIMIT
         self._drain_at = 0.0 if is_drained else clock.monotonic() + DRAIN_PAUSE
         return is_drained
 
