@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from raftlog import checks, conf
+from raftlog.backends.sqlite3 import checks as sqlite_checks
 from raftlog.checks import migrations, packages
 from raftlog.operations.status import conditions
 
@@ -18,7 +19,7 @@ def test_every_setting_is_documented():
 
 
 def test_every_check_is_documented():
-    modules = (conf, checks, packages, migrations, conditions)
+    modules = (conf, checks, packages, migrations, sqlite_checks, conditions)
     source = "".join(Path(module.__file__).read_text() for module in modules)
     used = set(re.findall(r'"([EW]0\d\d)"', source))
     documented = set(re.findall(r"^## ([EW]\d+)$", (ROOT / "docs/reference/checks.md").read_text(), re.MULTILINE))

@@ -115,7 +115,9 @@ def started(monkeypatch):
         return 0
 
     monkeypatch.setattr(run, "run_node", run_node)
-    return started
+    # The suite's own database has a stock ENGINE, and is in memory.
+    with override_settings(SILENCED_SYSTEM_CHECKS=["raftlog.E012", "raftlog.E024", "raftlog.W002"]):
+        yield started
 
 
 NODE_A = {"NODE_ID": "a", "MEMBERS": MEMBERS}

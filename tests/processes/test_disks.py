@@ -174,6 +174,8 @@ def test_a_follower_whose_every_sync_outlasts_an_election_timeout_asks_for_no_el
             node.environment[ENVIRONMENT_VARIABLE] = str(tmp_path / f"{node.node_id}.faults.json")
         cluster.start()
         leader = cluster.wait_for_leader(TIMEOUT)
+        cluster[leader].manage("migrate", "--run-syncdb", "--verbosity=0")
+        cluster.wait_all_applied(TIMEOUT)
         slow = next(node for node in cluster if node.node_id != leader)
         before = slow.log_file.read_text()
         fault(cluster, slow.node_id, {"sync": {"delay": 0.8}})
