@@ -47,13 +47,16 @@ class Host:
     def write(self, keys):
         self.node.shell(WRITE.format(keys=keys))
 
-    def contents(self):
-        """The rows, the files, and the running hash, which covers the result and the changed rows of every entry."""
+    def contents(self, index):
+        """The rows, the files, and the running hash, which covers the result and the changed rows of every entry.
+
+        The hash is that after entry `index`, because a node that starts may add entries, such as a new primary's.
+        """
         with contextlib.closing(self._connect()) as raw:
             rows = raw.execute("SELECT session_key, length(session_data) FROM django_session").fetchall()
-            (running_hash,) = raw.execute("SELECT fingerprint FROM raftlog_appliedindex").fetchone()
+        running_hash = self.node.client().request("fingerprint", {"index": index}, timeout=BOUND)["at"]
         files = {path.name: path.read_text() for path in self.node.directory.glob("media/uploads/*")}
-        return {"rows": dict(rows), "files": files, "running hash": bytes(running_hash).hex()}
+        return {"rows": dict(rows), "files": files, "index": index, "running hash": running_hash.hex()}
 
 
 @contextlib.contextmanager
@@ -90,7 +93,7 @@ def store(vendor, target):
         made.write("def")
         last = made.cluster.wait_all_applied(BOUND)
         made.cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= last, BOUND, "all is archived")
-        contents = made.contents()
+        contents = made.contents(last)
         made.node.stop(BOUND)
         made.node.log_file.unlink()
         with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as archive:

@@ -32,7 +32,8 @@ def test_the_rows_and_the_running_hash_are_the_same_and_writes_continue(release,
             made.start()
         except RaftlogError as error:
             pytest.fail(f"{error}\n{advice(release)}")
-        assert made.contents() == expected, advice(release)
+        assert made.contents(expected["index"]) == expected, advice(release)
         made.write("xyz")
-        assert made.contents()["files"] == expected["files"] | {"x": "x", "z": "z"}
-        assert made.contents()["rows"] == expected["rows"] | {"x": 1, "z": 30_000}
+        found = made.contents(expected["index"])
+        assert found["files"] == expected["files"] | {"x": "x", "z": "z"}
+        assert found["rows"] == expected["rows"] | {"x": 1, "z": 30_000}
