@@ -10,6 +10,7 @@ from django.db import DatabaseError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.backends.postgresql.execution.upkeep import without_full
+from raftlog.backends.postgresql.sql.statements import describe
 from tests.backends.postgresql import SCHEMA, Cluster, Database
 
 
