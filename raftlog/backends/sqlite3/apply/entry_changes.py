@@ -198,7 +198,7 @@ class EntryChanges:
             # The statements have left every row as it was, so the fingerprint still holds.
             current = self._versions.table(name)
             return current.fingerprint, current.unhashed
-        # The rows have changed alike on every host. The origin has not read them, so the background scan hashes them.
+        # Every host has made the same changes. The origin has not read them, so the background scan hashes them.
         return EMPTY, self._index
 
     def finish(self) -> tuple[bytes, list[Group]]:

@@ -93,16 +93,16 @@ def describe(sql: str) -> StatementInfo:
     """Analyse a statement. Raises ValueError, with the reason, if the statement is never allowed."""
     tokens = sqlite_tokens(sql)
     words = Words(tokens)
-    verb = words.main_keyword()
-    word = words[verb]
+    keyword_position = words.main_keyword()
+    word = words[keyword_position]
     kind = _kind_of(sql, words, word)
-    clause = words[verb + 2] if words[verb + 1] == "OR" else ""
+    clause = words[keyword_position + 2] if words[keyword_position + 1] == "OR" else ""
     if kind is StatementKind.WRITE and clause in ("FAIL", "ROLLBACK"):
         raise ValueError(
             f"OR {clause} can keep part of a failed statement or end the transaction; "
             "use OR ABORT, OR IGNORE or OR REPLACE"
         )
-    has_second_table = _has_second_table(words, verb)
+    has_second_table = _has_second_table(words, keyword_position)
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     names_savepoint = kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
     return StatementInfo(
@@ -113,7 +113,7 @@ def describe(sql: str) -> StatementInfo:
         names=frozenset(token.text.lower() for token in tokens) if kind is StatementKind.READ else frozenset(),
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is StatementKind.WRITE else "",
-        is_immediate=kind is StatementKind.BEGIN and words[verb + 1] in ("IMMEDIATE", "EXCLUSIVE"),
+        is_immediate=kind is StatementKind.BEGIN and words[keyword_position + 1] in ("IMMEDIATE", "EXCLUSIVE"),
         columns=words.insert_target()[1] if word == "INSERT" else frozenset(),
         has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
         may_be_large=may_be_large(words),
@@ -155,11 +155,11 @@ def _last_name(sql: str, tokens: Sequence[Token]) -> str:
     return written if written.upper() == last.text else last.text
 
 
-def _has_second_table(words: Words, verb: int) -> bool:
-    if verb and words[0] == "WITH":
+def _has_second_table(words: Words, keyword_position: int) -> bool:
+    if keyword_position and words[0] == "WITH":
         return True
-    if any(words[position] == "SELECT" for position in range(verb + 1, len(words))):
+    if any(words[position] == "SELECT" for position in range(keyword_position + 1, len(words))):
         return True
-    if words[verb] == "UPDATE" and words.has(("FROM",)):
+    if words[keyword_position] == "UPDATE" and words.has(("FROM",)):
         return True
     return any(words[position] == "IN" and words[position + 1] != "(" for position in range(len(words)))
