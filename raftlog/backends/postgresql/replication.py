@@ -19,7 +19,7 @@ from raftlog.backends.postgresql.sessions.router import InlineRouter, Router
 from raftlog.backends.postgresql.transaction.commit import Commit
 from raftlog.backends.postgresql.transaction.inline_commit import InlineCommit
 from raftlog.backends.transaction import BaseTransaction
-from raftlog.client.transaction_log import InlineLog, TransactionLog
+from raftlog.client.transaction_log import TransactionLog
 
 
 class Connector(Protocol):
@@ -126,4 +126,4 @@ class InlineReplication(Replication):
 
 
 def replication_for(log: TransactionLog) -> Replication:
-    return InlineReplication() if isinstance(log, InlineLog) else ClusterReplication()
+    return InlineReplication() if log.is_inline else ClusterReplication()

@@ -28,7 +28,6 @@ from raftlog.backends.sqlite3.optimistic.key_allocation import automatic_keys
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
-from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import DatabaseLocked, TransactionConflict, TransactionNotProposed
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
@@ -110,7 +109,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
-            transaction_class = InlineTransaction if isinstance(log, InlineLog) else Transaction
+            transaction_class = InlineTransaction if log.is_inline else Transaction
             transaction = transaction_class(connection, write_lock, log, file, max_transaction_bytes())
             connection.attach(transaction, ProposingInterceptor(transaction, self.alias))
             transaction.belongs_to_node = self._makes_file
