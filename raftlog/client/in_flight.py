@@ -89,12 +89,9 @@ def _end(**_: Any) -> None:
         request.unlock()
 
 
-def current_request(*, checks_urlconf: bool = True) -> object:
-    """Return the request that this thread serves, or None. As a string, it is the method and the URL pattern.
-
-    Looking up the URLconf is slow, so a caller that runs for each statement relies on an earlier call for that.
-    """
-    if (request := getattr(_this_thread, "request", None)) and checks_urlconf:
+def current_request() -> object:
+    """Return the request that this thread serves, or None. As a string, it is the method and the URL pattern."""
+    if request := getattr(_this_thread, "request", None):
         request.note_urlconf()
     return request
 

@@ -95,18 +95,16 @@ class Wait:
     """A context manager around one wait. A wait inside another one counts as part of that.
 
     `event` and `session_pid` are as in Activity. Another thread calls `holder`, which says who has the lock, if
-    known. `request` is that of this thread, if the caller already knows it.
+    known.
     """
 
-    def __init__(
-        self, event: WaitEvent | None, session_pid: str = "", *, holder: Callable[[], str] = str, request: object = None
-    ) -> None:
+    def __init__(self, event: WaitEvent | None, session_pid: str = "", *, holder: Callable[[], str] = str) -> None:
         self.event, self.id = event, next(_ids)
         self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets it
         self.check: Callable[[], None] | None = None  # the reporter calls it every REPORT_INTERVAL
         self._session_pid = session_pid
         self._holder = holder
-        self._request = request or in_flight.current_request()
+        self._request = in_flight.current_request()
         self._began_at = clock.monotonic()
 
     def __enter__(self) -> Self:

@@ -20,7 +20,6 @@ from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
-from raftlog.client import in_flight
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions.database import NotReplicable
 
@@ -179,8 +178,7 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
                 transaction.router.keep_busy(transaction.local)
         if self.watch is None:
             return super().wait(gen, *arguments, **keywords)
-        request = in_flight.current_request(checks_urlconf=False)  # the transaction has done that when it began
-        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid), request=request):
+        with Wait(WaitEvent.PRIMARY, str(self.pgconn.backend_pid)):
             return super().wait(gen, *arguments, **keywords)
 
     def _check_open(self) -> None:
