@@ -140,7 +140,7 @@ class PrimaryReview(Component):
         primary = self._supervisor.primary
         survey = self._survey(self._state.raft.configuration.voters)
         if primary is not None and not survey.can_serve(primary.node_id):
-            # This node may have been elected for another reason, and still be waiting for that primary to drain.
+            # A new leader may still be waiting for that primary's transactions, which may never finish.
             self._supervisor.failing_epoch = primary.epoch
         if survey.can_serve(self._node_id) or clock.monotonic() < self._backoff.allowed_at:
             return

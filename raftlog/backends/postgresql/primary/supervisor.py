@@ -53,7 +53,7 @@ class PrimarySupervisor(Component):
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check
-        self.failing_epoch = 0  # one in which a majority has been unable to commit (review.py)
+        self.failing_epoch = 0  # the last epoch in which a survey found that a majority cannot commit (review.py)
         self.on_change: Callable[[], None] = lambda: None
         self._settings = settings
         self._service = service
@@ -97,13 +97,10 @@ class PrimarySupervisor(Component):
 
     @request("drain_primary")
     def _drain(self, arguments: dict[str, Any]) -> bool:
-        """Let the open transactions finish, and admit no more. Returns False if some remain, and new ones may begin.
-
-        If a majority cannot commit here, one attempt must do, because those hosts cannot write until the next epoch.
-        """
+        """Let the open transactions finish, and admit no more. Returns False if some remain, and new ones may begin."""
         try:
             with self._connect() as connection:
-                return Gate(connection).drain(DRAIN_TIME) or bool(self._state.reasons_not_to_lead["commits_fail"])
+                return Gate(connection).drain(DRAIN_TIME)
         except psycopg.Error:
             # This server is probably down, so the leader must not wait for its transactions. Ending the epoch is safe
             # either way, because it aborts those that remain.
