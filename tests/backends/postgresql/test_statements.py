@@ -10,7 +10,6 @@ from django.db import DatabaseError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.backends.postgresql.execution.upkeep import without_full
-from raftlog.backends.postgresql.sql.statements import describe
 from tests.backends.postgresql import SCHEMA, Cluster, Database
 
 
@@ -248,16 +247,3 @@ def test_a_constraint_or_index_that_needs_a_setting_of_the_session_is_refused(ho
     one.run("INSERT INTO worded (n) VALUES (1)")
     other.catch_up()
     assert other.run("TABLE worded") == [("a", 1)]
-
-
-@pytest.mark.parametrize(
-    ("sql", "is_refused"),
-    [
-        ("CREATE TABLE p PARTITION OF t FOR VALUES FROM (MINVALUE) TO (current_timestamp)", True),
-        ("ALTER TABLE t ATTACH PARTITION p FOR VALUES IN (date_trunc('day', now()))", True),
-        ("CREATE TABLE p PARTITION OF t (at DEFAULT now()) FOR VALUES FROM ('2030-01-01') TO (MAXVALUE)", False),
-        ("CREATE TABLE p PARTITION OF t FOR VALUES IN (1 + 1, abs(-3))", False),
-    ],
-)
-def test_a_partition_bound_that_would_differ_between_hosts_is_refused(sql, is_refused):
-    assert ("write them as constants" in describe(sql).refusal) == is_refused

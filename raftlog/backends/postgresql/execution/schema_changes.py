@@ -11,6 +11,7 @@ from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.execution.call import Call
 from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
+from raftlog.backends.postgresql.schema.partition_bounds import with_stored_bounds
 from raftlog.backends.postgresql.schema.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql import rewriting
@@ -66,6 +67,7 @@ def replicate_as_sql(transaction: Transaction, call: Call) -> None:
     rewriting.rewrite_definitions(session.cursor)
     session.schema.forget()
 
+    sql = with_stored_bounds(session, sql)
     if call.info.word == "REFRESH":
         sql = without_concurrently(sql)
     if call.info.is_rewritten:

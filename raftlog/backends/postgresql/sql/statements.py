@@ -76,14 +76,6 @@ _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 _WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
 _CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
 _PINNING: Final = ("PREPARE", "DEALLOCATE", "DECLARE", "CLOSE", "DISCARD")
-_CLOCK_KEYWORDS: Final = ("CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP", "LOCALTIME", "LOCALTIMESTAMP")
-_NONDETERMINISTIC_FUNCTIONS: Final = (
-    *("NOW", "CLOCK_TIMESTAMP", "STATEMENT_TIMESTAMP", "TRANSACTION_TIMESTAMP", "TIMEOFDAY"),
-    *("RANDOM", "GEN_RANDOM_UUID", "NEXTVAL"),
-)
-_NONDETERMINISTIC_BOUND: Final = (
-    "each host would compute its own bounds for the partition. Compute them first, and write them as constants"
-)
 TWO_PHASE_REFUSAL: Final = (
     "a two-phase commit would be decided only on this host; use atomic(), whose transaction all hosts commit"
 )
@@ -271,21 +263,11 @@ def _refusal(word: str, words: Words) -> str:
         (word in ("GRANT", "REVOKE") and _grants_on_server(words), _OTHER_CONNECTION),
         (word in ("CREATE", "ALTER") and words[1] == "SUBSCRIPTION", _SUBSCRIPTION),
         (is_prepared, TWO_PHASE_REFUSAL),
-        (changes_schema and _has_nondeterministic_bound(words), _NONDETERMINISTIC_BOUND),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
         (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
         (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),
     )
     return next((reason for is_met, reason in reasons if is_met), "")
-
-
-def _has_nondeterministic_bound(words: Words) -> bool:
-    """PostgreSQL evaluates a partition's bounds once, when the statement runs, which is later on the other hosts."""
-    start = words.find(("FOR",), ("VALUES",))
-    if start < 0:
-        return False
-    bounds = Words(words.tokens[start:])
-    return bounds.has(_CLOCK_KEYWORDS) or bounds.has(_NONDETERMINISTIC_FUNCTIONS, ("(",))
 
 
 def _grants_on_server(words: Words) -> bool:
