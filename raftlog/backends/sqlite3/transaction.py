@@ -349,7 +349,7 @@ class Transaction(BaseTransaction):
             self.file.check()
             write_set = self.sqlite.build_write_set(is_sole_writer=self._is_sole_writer)
             if write_set is None:
-                if self.cluster_lock.is_optimistic and not is_single_statement and not freshness.allowed_staleness():
+                if self.cluster_lock.is_optimistic and not is_single_statement:
                     self._certify_locally()
                 self._roll_back_locally()
                 return
@@ -477,8 +477,8 @@ class Transaction(BaseTransaction):
     def _certify_locally(self) -> None:
         """Raise TransactionConflict if a transaction whose writes changed nothing saw outdated rows.
 
-        Its snapshot may rest on a lease. With a wrong clock, an UPDATE that restores a row's earlier value would
-        otherwise be acknowledged and lost (rule: read leases).
+        Its snapshot may be stale, because the site allows that or because a wrong clock has prolonged a lease. An
+        UPDATE that restores a row's earlier value would then be acknowledged and lost (rule: read leases).
         """
         self.pause()
         self._take_read_index()

@@ -9,6 +9,7 @@ from django.db import transaction
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.server.lease_page import Lease
+from raftlog.utils.staleness import local_reads
 from tests.backends.cluster import Cluster
 
 RESTORE = "UPDATE t SET v = 'old' WHERE id = 1"
@@ -33,6 +34,11 @@ def behind(tmp_path, django_db_blocker):
 def test_an_optimistic_write_that_changes_nothing_in_outdated_rows_conflicts(behind, sql):
     with pytest.raises(TransactionConflict), Effects(1), transaction.atomic(using=behind.name):
         behind.run(sql)
+
+
+def test_allowing_stale_reads_does_not_exempt_such_a_write(behind):
+    with pytest.raises(TransactionConflict), local_reads(), Effects(1), transaction.atomic(using=behind.name):
+        behind.run("DELETE FROM t WHERE id = 3")
 
 
 def test_an_optimistic_write_that_changes_nothing_in_current_rows_commits(behind):
