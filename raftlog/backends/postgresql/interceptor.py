@@ -193,7 +193,6 @@ class StatementInterceptor:
 
         current = transaction.current
         effects = current.effects
-        effects.has_write_statement |= info.kind in (StatementKind.WRITE, StatementKind.CODE)
         effects.prevents_prepare |= getattr(call.cursor, "withhold", False)  # psycopg adds DECLARE … WITH HOLD later
         self._route_in_transaction(call)
 

@@ -323,9 +323,18 @@ def test_a_deposed_server_that_does_not_know_it_grants_no_advisory_lock_and_no_r
     follower.run("ROLLBACK")
 
 
-@pytest.mark.parametrize("sql", ["SELECT pg_advisory_xact_lock(1)", "DELETE FROM worded WHERE false; COMMIT"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT pg_advisory_xact_lock(1)",
+        "DELETE FROM worded WHERE false; COMMIT",
+        "WITH deleted AS (DELETE FROM worded WHERE false RETURNING n) SELECT * FROM deleted; COMMIT",
+        "SELECT delete_nothing(); COMMIT",
+    ],
+)
 def test_neither_a_lock_nor_a_write_that_changes_nothing_relies_on_a_lease(cluster, monkeypatch, sql):
     old, follower, new = cluster.hosts
+    follower.run("CREATE FUNCTION delete_nothing() RETURNS void LANGUAGE sql AS 'DELETE FROM worded WHERE false'")
     follower.run("BEGIN")
     monkeypatch.setattr(follower, "confirm_primary", lambda epoch=cluster.epoch: epoch)  # by a wrong clock
     with monkeypatch.context() as patched:

@@ -114,6 +114,7 @@ class StatementInfo:
     names_read_only: bool = False  # it may read or set the transaction's access mode
     names_temporary: bool = False  # it may create a temporary object
     is_rewritten: bool = False  # see rewriting.py
+    has_write: bool = False  # it has an INSERT, UPDATE, DELETE or MERGE, perhaps inside a query
     is_concurrent: bool = False  # a schema statement with CONCURRENTLY
     savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in quotes
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
@@ -167,6 +168,7 @@ def describe(sql: str) -> StatementInfo:
         names_read_only=_names_access_mode(word, words),
         names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
         is_rewritten=is_notifying,
+        has_write=_has_write(words),
         is_concurrent=_concurrently(words) >= 0,
         savepoint=_last_name(sql, words) if kind in _SAVEPOINTS else "",
         words=frozenset(names.values()),
@@ -175,6 +177,11 @@ def describe(sql: str) -> StatementInfo:
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
         ),
     )
+
+
+def _has_write(words: Words) -> bool:
+    """The UPDATE in FOR UPDATE and FOR NO KEY UPDATE only locks rows."""
+    return any(words[at] in _WRITES and words[at - 1] not in ("FOR", "KEY") for at in range(len(words)))
 
 
 def _modes(words: Words) -> str:

@@ -175,7 +175,7 @@ class Commit:
         else:
             # There is no entry whose epoch would be checked. With a wrong clock, a DELETE that has found no row on a
             # deposed primary would be acknowledged and lost (rule: read leases).
-            if current.effects.has_write_statement:
+            if current.effects.has_write_statement or current.effects.ran_code:
                 self._router.confirm(accepts_lease=False)
             # Only PREPARE reveals a notification from code that was not rewritten, which other hosts would miss.
             self.commit_without_entry(gid if can_prepare and current.effects.ran_code else self.gid)

@@ -88,6 +88,7 @@ class CurrentTransaction:
     def note_statement(self, info: StatementInfo) -> bool:
         """Note what a statement is about to do. Returns whether it may run the project's functions or triggers."""
         effects = self.effects
+        effects.has_write_statement |= info.kind in (StatementKind.WRITE, StatementKind.CODE) or info.has_write
         effects.may_pin |= info.may_pin
         effects.prevents_prepare |= info.prevents_prepare
         effects.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
