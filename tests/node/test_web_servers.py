@@ -67,7 +67,7 @@ INTERRUPTED = """
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 holder, timed_out, following = (WriteLock(os.environ["DATABASE"], in_memory=False) for _ in range(3))
 open(os.environ["DATABASE"], "w").close()
-holder.take(ahead=True)
+holder.take(skip_queue=True)
 with gevent.Timeout(0.01, False):
     timed_out.take()  # first in the queue when it gives up
 holder.release()

@@ -84,7 +84,7 @@ def _before_fork() -> None:
 
     def stays_outside_sqlite(transaction: Transaction) -> bool:
         # A thread that is waiting outside SQLite must take `fork_lock` to re-enter it.
-        return transaction.lock.is_outside or transaction in own or _try_lock(transaction)
+        return transaction.lock.is_outside_sqlite or transaction in own or _try_lock(transaction)
 
     if not _wait_for_all(list(transactions), stays_outside_sqlite):
         logger.warning(

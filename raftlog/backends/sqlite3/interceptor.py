@@ -324,7 +324,7 @@ class ApplyingInterceptor(StatementInterceptor):
         transaction = self.transaction
         transaction.read_ahead()
         transaction.file.check()
-        transaction.lock.outside(transaction.write_lock.take)
+        transaction.lock.outside_sqlite(transaction.write_lock.take)
         transaction.start_capturing()
 
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:

@@ -164,7 +164,7 @@ class Transaction(BaseTransaction):
         return held is not None and held.is_fresh and not held.loss
 
     def _wait_for_confirmation(self) -> None:
-        self.lock.outside(freshness.wait, self.log)
+        self.lock.outside_sqlite(freshness.wait, self.log)
 
     def read_ahead(self) -> None:
         """Fetch the rest of every open result, because an unfinished statement pins an old snapshot."""
@@ -177,7 +177,7 @@ class Transaction(BaseTransaction):
         self.hold_watch.before_statement()
         if self.cluster_lock.held is not None:
             try:
-                self.lock.outside(self.cluster_lock.check)
+                self.lock.outside_sqlite(self.cluster_lock.check)
             except WriteLockLost as loss:
                 self._abort_if_open(loss)
                 raise
@@ -224,7 +224,7 @@ class Transaction(BaseTransaction):
     def _take_read_index(self) -> None:
         """Wait until this host has every earlier commit, whatever the clocks do. Raises TransactionNotProposed."""
         try:
-            self.lock.outside(self.log.read_index)
+            self.lock.outside_sqlite(self.log.read_index)
         except ReadNotConfirmed as error:
             raise TransactionNotProposed(f"nothing was done: {error}") from error
 
@@ -236,7 +236,7 @@ class Transaction(BaseTransaction):
             self._wait(self.cluster_lock.take)
             self._wait_before_writing()
         timeout = max(timeout, self.log.timeout)  # the node may be applying entries
-        if not self._wait(self.write_lock.take, timeout, ahead=True):
+        if not self._wait(self.write_lock.take, timeout, skip_queue=True):
             raise locked("another connection on this host is writing", timeout)
 
     def _watch_hosts_write_lock(self) -> None:
@@ -284,8 +284,8 @@ class Transaction(BaseTransaction):
 
     def _wait(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
         """Call a function that waits for a lock."""
-        self.lock_timeout()  # cache the PRAGMA now, because a thread inside lock.outside() must not use SQLite
-        return self.lock.outside(function, *arguments, **keywords)
+        self.lock_timeout()  # cache the PRAGMA now, because `function` may need it but must not use SQLite
+        return self.lock.outside_sqlite(function, *arguments, **keywords)
 
     def savepoint(self, kind: StatementKind, name: str) -> None:
         """Run SAVEPOINT, RELEASE or ROLLBACK TO. SQLite is only told once it has a transaction of its own."""
@@ -381,7 +381,7 @@ class Transaction(BaseTransaction):
 
     def _require_space(self, log: int, database: int) -> None:
         self.write_lock.release()
-        self.lock.outside(self.log.require_space, log, database)
+        self.lock.outside_sqlite(self.log.require_space, log, database)
 
     def apply_result_of(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         """If the leader refuses the entry because another transaction has the write lock, queue for it and resend."""
@@ -395,7 +395,7 @@ class Transaction(BaseTransaction):
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         self.has_proposed = True
         self.write_lock.release()  # the node needs it to apply the entry
-        return self.lock.outside(self.log.commit, write_set, body, self.applier, self.cluster_lock.held)
+        return self.lock.outside_sqlite(self.log.commit, write_set, body, self.applier, self.cluster_lock.held)
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
         error = super()._refused(apply_result)
@@ -493,7 +493,7 @@ class Transaction(BaseTransaction):
     def fetch_cluster_status(self) -> NodeStatus | None:
         """Return the status of this host's node, or None if that does not respond."""
         try:
-            return self.lock.outside(fetch_status, load_settings())
+            return self.lock.outside_sqlite(fetch_status, load_settings())
         except (RaftlogError, OSError):
             return None
 

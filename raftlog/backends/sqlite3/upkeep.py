@@ -116,7 +116,7 @@ def _suggestions(transaction: Transaction, mask: int) -> list[str]:
 def _analyze(transaction: Transaction, statements: Sequence[str], timeout: float | None = None) -> None:
     timeout = max(transaction.lock_timeout(), transaction.log.timeout) if timeout is None else timeout
     transaction.file.check()
-    if not transaction.lock.outside(transaction.write_lock.take, timeout, ahead=True):
+    if not transaction.lock.outside_sqlite(transaction.write_lock.take, timeout, skip_queue=True):
         raise locked("another connection on this host is writing", timeout)
     try:
         with transaction.internal():
@@ -175,7 +175,7 @@ def _vacuum(transaction: Transaction, alias: str) -> None:
         except (SnapshotError, OSError) as error:
             raise sqlite3.OperationalError(str(error)) from error
         return
-    results = transaction.lock.outside(vacuum_members, settings, status, status.members, lambda *_: None)
+    results = transaction.lock.outside_sqlite(vacuum_members, settings, status, status.members, lambda *_: None)
     for node_id, result in results.items():
         if result["error"] and node_id == settings.node_id:
             raise sqlite3.OperationalError(result["error"])

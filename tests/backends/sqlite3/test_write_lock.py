@@ -153,7 +153,7 @@ def test_the_holder_of_the_clusters_write_lock_goes_before_the_queue_and_a_wait_
     """The writers in the queue would wait for this holder at their commits anyway."""
     queued, holder, late = (WriteLock(str(tmp_path / "db.sqlite3"), in_memory=False) for _ in range(3))
     queued._queue.take()
-    assert holder.take(0.0, ahead=True)
+    assert holder.take(0.0, skip_queue=True)
     queued.close()
     assert not late.take(0.01)
     assert not queued.take(0.01)  # `late` has left the queue

@@ -82,11 +82,11 @@ class Claim:
     def held(self) -> bool:
         return self._write_lock.owner is self
 
-    def take(self, timeout: float = inf, *, ahead: bool = False) -> bool:
+    def take(self, timeout: float = inf, *, skip_queue: bool = False) -> bool:
         deadline = clock.monotonic() + timeout
         while self._write_lock.owner not in (None, self):
             process, woken = current(), list[bool]()
-            self._write_lock.wait(partial(process.call, partial(woken.append, True)), ahead=ahead)
+            self._write_lock.wait(partial(process.call, partial(woken.append, True)), ahead=skip_queue)
             if not process.wait_until(woken.__len__, deadline - clock.monotonic()):
                 return False
         self._write_lock.owner = self

@@ -4,9 +4,9 @@ A transaction runs *optimistically*, without the lock, only if raftlog would ret
 statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
 does a retry.
 
-The lock stands for SQLite's own, and is taken at the same moments. The exception is the transaction that conflicted,
-whose retry takes it before it reads. A schema change holds it across any number of transactions. This is called the
-schema lock. PostgreSQL uses the locks of the primary's server instead.
+The lock is taken when SQLite would take its own write lock: at BEGIN IMMEDIATE, or at the first write. Only a retry
+takes it earlier, before it reads, so that it cannot conflict again. A schema change holds the lock across any number of
+transactions, in which case it is called the *schema lock*. PostgreSQL uses the locks of the primary's server instead.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ class TransactionWriteLock:
     def __init__(self, log: TransactionLog, timeout: Callable[[], float]) -> None:
         self._log = log
         self._timeout = timeout
-        # The lock of the open transaction, and that of an open schema editor. Each is also None if the log has granted
-        # it without a claim, because another connection of this process has the schema lock.
+        # The locks of the open transaction and of an open schema editor. If another connection of this process holds
+        # the schema lock, that covers this connection too. Taking the lock then succeeds, but leaves these None.
         self._transaction_lock: HeldWriteLock | None = None
         self._schema_lock: HeldWriteLock | None = None
-        # Whether each of them has been granted, with or without a claim.
+        # Whether each of those locks has been taken, even if it is None for that reason.
         self._has_transaction_lock = False
         self.has_schema_lock = False
         self._is_only_for_commit = False  # whether the transaction wrote without the lock, and took it to commit
@@ -63,12 +63,12 @@ class TransactionWriteLock:
 
     @property
     def is_optimistic(self) -> bool:
-        """Whether the transaction is without the lock, although it would need it to rule out conflicts."""
+        """Whether the transaction runs without the lock, so that a write on another host can make it conflict."""
         return not (self._has_transaction_lock or self.has_schema_lock) and self.is_needed
 
     @property
     def rules_out_conflicts(self) -> bool:
-        """Whether the transaction has written under the lock, so that a conflict means that it has lost the lock."""
+        """Whether the transaction took the lock to write, in which case it can conflict only by losing the lock."""
         return self._transaction_lock is not None and not self._is_only_for_commit
 
     def before_write(self, statement_attempt: int) -> None:
@@ -92,7 +92,10 @@ class TransactionWriteLock:
             self._has_transaction_lock = True
 
     def take_to_commit(self, holder: str) -> None:
-        """Queue for the lock, because the leader has refused the transaction's entry in favour of `holder`."""
+        """Queue for the lock after the leader has refused the transaction's entry, because `holder` has the lock.
+
+        Raises WriteLockLost if this connection had already taken the lock.
+        """
         if self._has_transaction_lock or self.has_schema_lock:
             raise lost(holder)
         self._transaction_lock = self._take(is_schema_lock=False)
@@ -104,7 +107,8 @@ class TransactionWriteLock:
         with forks.using_node:
             held = self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock)
             if held is not None:
-                # uWSGI's master stops its threads when it is not using the node, and one of them renews the lock.
+                # A thread renews the lock, and uWSGI's master stops its threads when it is not using the node. So the
+                # node counts as in use until _release().
                 forks.using_node.__enter__()
         return held
 

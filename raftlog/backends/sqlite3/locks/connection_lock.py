@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 Result = TypeVar("Result")
 
-# A forking thread holds this. Other threads take it to open a connection or to re-enter SQLite, and so wait for it.
+# Held during a fork. Other threads take it to open a connection or to re-enter SQLite, and so wait for the fork to end.
 fork_lock = threading.Lock()
 
 
@@ -23,26 +23,30 @@ class ConnectionLock:
     """A connection's reentrant lock."""
 
     # A query takes the lock four times, so `__enter__` is the RLock's own method for speed.
-    __slots__ = ("__enter__", "_lock", "acquire", "is_outside", "on_error", "release")
+    __slots__ = ("__enter__", "_lock", "acquire", "is_outside_sqlite", "on_error", "release")
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self.__enter__ = self._lock.acquire
         self.acquire = self._lock.acquire
         self.release = self._lock.release
-        # Sees each error that leaves a `with` block, and may raise another instead. The Transaction sets it.
+        # Called with each error that leaves a `with` block. The Transaction sets it, to report an interrupt by the
+        # watchdog as a conflict.
         self.on_error: Callable[[BaseException], None] = lambda error: None
         # Whether the holder is waiting outside SQLite, so that other threads may fork. It is cleared under `fork_lock`.
-        self.is_outside = False
+        self.is_outside_sqlite = False
 
-    def outside(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
-        """Call a function that does not use SQLite. The caller holds this lock, but none of SQLite's own."""
-        self.is_outside = True
+    def outside_sqlite(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
+        """Call a function that may block but does not use SQLite, and let other threads fork meanwhile (forking.py).
+
+        The caller keeps this lock, and must not hold any of SQLite's own.
+        """
+        self.is_outside_sqlite = True
         try:
             return wait(*arguments, **keywords)
         finally:
             with fork_lock:
-                self.is_outside = False
+                self.is_outside_sqlite = False
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         try:

@@ -5,10 +5,16 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from math import inf
+from typing import NamedTuple
 
 from raftlog.utils import clock, forks
 
 OnExpired = Callable[[], float | None]
+
+
+class _Watch(NamedTuple):
+    deadline: float
+    on_expired: OnExpired
 
 
 class Watchdog:
@@ -24,8 +30,7 @@ class Watchdog:
         """Reset to having no thread and no write locks. A forked child calls this, because it inherits neither."""
         # Protects the fields below. Callbacks run without it.
         self._condition = threading.Condition()
-        # Write lock -> its deadline, and the callback.
-        self._watched: dict[object, tuple[float, OnExpired]] = {}
+        self._watched: dict[object, _Watch] = {}  # by write lock
         self._thread: threading.Thread | None = None  # started by the first watch(), and never stopped
         # When the thread will next wake up, or infinity if it is idle. A later deadline does not need to wake it.
         self._wakes_at = inf
@@ -35,7 +40,7 @@ class Watchdog:
             return
         deadline = clock.monotonic() + limit
         with self._condition:
-            self._watched[write_lock] = (deadline, on_expired)
+            self._watched[write_lock] = _Watch(deadline, on_expired)
             if self._thread is None:
                 self._thread = threading.Thread(target=self._run, name="raftlog-lock-watchdog", daemon=True)
                 self._thread.start()
@@ -48,7 +53,8 @@ class Watchdog:
 
     def _run(self) -> None:
         while True:
-            self._call_expired()  # as a method, its local variables don't keep a write lock from being collected
+            # A separate method, so that no local variable keeps a write lock alive during the next wait.
+            self._call_expired()
 
     def _call_expired(self) -> None:
         with self._condition:
@@ -56,15 +62,16 @@ class Watchdog:
         for write_lock, on_expired in expired:
             if (delay := on_expired()) is not None:
                 with self._condition:
-                    self._watched.setdefault(write_lock, (clock.monotonic() + delay, on_expired))
+                    self._watched.setdefault(write_lock, _Watch(clock.monotonic() + delay, on_expired))
 
     def _wait(self) -> list[tuple[object, OnExpired]]:
+        """Remove and return the expired locks with their callbacks. If there are none, wait and return nothing."""
         now = clock.monotonic()
-        expired = [write_lock for write_lock, (deadline, _) in self._watched.items() if deadline <= now]
+        expired = [write_lock for write_lock, watch in self._watched.items() if watch.deadline <= now]
         if not expired:
-            self._wakes_at = min((deadline for deadline, _ in self._watched.values()), default=inf)
+            self._wakes_at = min((watch.deadline for watch in self._watched.values()), default=inf)
             self._condition.wait(self._wakes_at - now if self._watched else None)
-        return [(write_lock, self._watched.pop(write_lock)[1]) for write_lock in expired]
+        return [(write_lock, self._watched.pop(write_lock).on_expired) for write_lock in expired]
 
 
 watchdog = Watchdog()

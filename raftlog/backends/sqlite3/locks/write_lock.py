@@ -39,7 +39,7 @@ _memory_locks: dict[str, threading.Lock] = {}
 class WriteLock:
     """One connection's handle on the write lock. One thread uses it at a time, but any thread may call waits_for().
 
-    Writers line up on `_queue`. Only the first one waits for the write lock itself, and it yields to the state machine.
+    Writers line up on `_queue`. Only the first polls for the write lock itself, and it yields to the state machine.
     The state machine therefore waits for at most one open transaction, and never for a queued writer.
     """
 
@@ -52,20 +52,20 @@ class WriteLock:
         self.waiting_since = 0.0
         self._in_memory = in_memory
         self._holds_queue = False  # whether release() must release `_queue`, too
-        # Three lock files. A writer holds `_queue` until it releases the write lock, while other writers wait for it.
-        # The state machine holds `_first` while it waits for the write lock, so that no writer can overtake it.
+        # Three lock files. A writer holds `_queue` until it releases the write lock, so the other writers block there.
+        # The state machine holds `_priority` while it waits for the write lock, so that no writer can overtake it.
         self._write_lock = _FileLock(f"{database}-write-lock", database)
         self._queue = _FileLock(f"{database}-write-lock-queue", database)
-        self._first = _FileLock(f"{database}-write-lock-first", database)
+        self._priority = _FileLock(f"{database}-write-lock-first", database)
         if in_memory:
             self._lock = _memory_locks.setdefault(database, threading.Lock())
         _write_locks.add(self)
 
-    def take(self, timeout: float = inf, *, ahead: bool = False) -> bool:
+    def take(self, timeout: float = inf, *, skip_queue: bool = False) -> bool:
         """Wait for the write lock, and return whether this connection got it within `timeout` seconds.
 
-        `ahead` skips the queue. It is for a connection that may keep the lock for long, because a wait in the queue
-        cannot time out. The node's connection always waits without a limit.
+        A wait in the queue cannot time out, so a caller that needs the timeout, or that may keep the lock for long and
+        would hold up the queue, passes `skip_queue`. The node's connection always waits without a limit.
         """
         if self.held:
             return True
@@ -73,10 +73,10 @@ class WriteLock:
             self.held = self._lock.acquire(timeout=-1 if timeout == inf else timeout)
             return self.held
         if self.goes_first:
-            self._take_first()
+            self._take_with_priority()
         else:
             with Wait(WaitEvent.LOCK, holder=self._describe_holder):
-                if not self._take_queued(clock.monotonic() + timeout, ahead):
+                if not self._take_queued(clock.monotonic() + timeout, skip_queue=skip_queue):
                     return False
         self._write_holder()
         self.held = True
@@ -88,37 +88,37 @@ class WriteLock:
         os.pwrite(self._write_lock.open(), text.encode(errors="replace"), 0)
 
     def take_if_free(self) -> bool:
-        """Take the lock of a database file for a moment, unless that would mean waiting."""
+        """Take the lock if nobody holds it, without queueing or recording the holder. Not for in-memory databases."""
         self.held = self._write_lock.try_take()
         return self.held
 
-    def _take_queued(self, deadline: float, ahead: bool) -> bool:
-        if not ahead:
+    def _take_queued(self, deadline: float, *, skip_queue: bool) -> bool:
+        if not skip_queue:
             self._queue.take()
         try:
-            is_taken = _poll(self._try_behind_node, deadline)
+            is_taken = _poll(self._try_take_unless_node_waits, deadline)
         except BaseException:  # gevent.Timeout, or an exception from a signal handler
             self.close()
             raise
-        if not is_taken and not ahead:
+        if not is_taken and not skip_queue:
             self._queue.release()
-        self._holds_queue = is_taken and not ahead
+        self._holds_queue = is_taken and not skip_queue
         return is_taken
 
-    def _try_behind_node(self) -> bool:
-        if not self._first.try_take(fcntl.LOCK_SH):  # the state machine is waiting
+    def _try_take_unless_node_waits(self) -> bool:
+        if not self._priority.try_take(fcntl.LOCK_SH):  # the state machine is waiting
             return False
-        self._first.release()
+        self._priority.release()
         return self._write_lock.try_take()
 
-    def _take_first(self) -> None:
+    def _take_with_priority(self) -> None:
         if self._write_lock.try_take():
             return
         self.waiting_since = clock.monotonic()
         watchdog.watch(self, LONG_WAIT, self._log_long_wait)
-        self._first.take()
+        self._priority.take()
         self._write_lock.take()
-        self._first.release()
+        self._priority.release()
         watchdog.forget(self)
         self.waiting_since = 0.0
 
@@ -170,7 +170,7 @@ class WriteLock:
 
     def close(self) -> None:
         self.release()
-        for lock in (self._write_lock, self._queue, self._first):
+        for lock in (self._write_lock, self._queue, self._priority):
             lock.close()
 
     def __del__(self) -> None:

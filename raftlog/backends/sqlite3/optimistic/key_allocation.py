@@ -34,7 +34,7 @@ def automatic_keys(transaction: Transaction, table: str, count: int) -> list[int
         pauses = _is_cheap_to_pause(transaction)
         if pauses:
             transaction.pause()
-        allocated = transaction.lock.outside(keys.allocate, transaction.log, *request)
+        allocated = transaction.lock.outside_sqlite(keys.allocate, transaction.log, *request)
         if pauses:
             transaction.resume()
         return allocated
