@@ -75,7 +75,7 @@ class SQLiteTransaction:
                 self._cursor.execute("ROLLBACK")
             if not self._database.tables_exist():
                 self._applier.make_tables()
-            self._capture.renew()
+            self._capture.drop_if_outdated()
             self._begin("BEGIN IMMEDIATE")
             self._applier.versions.forget()
             if not is_redo:  # a redo creates each savepoint at its position among the changes

@@ -307,7 +307,7 @@ class Transaction(BaseTransaction):
             self.dependencies.record_undone(change_count)
         self.capture.sink.truncate(change_count)
         with self.internal():
-            self.capture.sync()
+            self.capture.reload_installed()
 
     # Committing
 

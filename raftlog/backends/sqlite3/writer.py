@@ -23,7 +23,7 @@ from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, Sequenc
 from raftlog.backends.sqlite3.apply.counters import read_counters
 from raftlog.backends.sqlite3.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
-from raftlog.backends.sqlite3.capture.sink import ManyRows
+from raftlog.backends.sqlite3.capture.sink import RowLimitReached
 from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
 from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
@@ -128,19 +128,19 @@ class Writer:
         while True:
             self._captured_before = len(sink.changes)
             self._counted_before = transaction.connection.changes_in_sqlite
-            sink.rows_left = large_statements.LARGE_ROWS if may_replay else -1
+            sink.rows_left = large_statements.LARGE_ROWS if may_replay else None
             authorizer.allow_captured_writes(info, capture.installed, capture.schema.virtual_tables)
             try:
                 self._execute(cursor, parameter_sets, info, is_many=is_many)
                 break
             except sqlite3.Error as error:
                 self._discard_undone(error, info)
-                if not authorizer.missing_triggers and not isinstance(sink.error, ManyRows):
+                if not authorizer.missing_triggers and not isinstance(sink.error, RowLimitReached):
                     self.fail(error, info)
             finally:
                 authorizer.forbid_writes()
-                sink.rows_left = -1
-            if isinstance(sink.error, ManyRows):
+                sink.rows_left = None
+            if isinstance(sink.error, RowLimitReached):
                 sink.error = None
                 may_replay = False
                 if self._replay_large(cursor, parameter_sets[0], info):
@@ -324,7 +324,7 @@ class Writer:
             tables_to_check = transaction.altered_tables.after_statement(sql, parameters, info)
         if transaction.tables_to_check is not None:
             transaction.tables_to_check |= tables_to_check
-        sink.statements.append(len(sink.changes))
+        sink.statement_positions.append(len(sink.changes))
         sink.changes.append(Statement(sql, list(parameters), settings))
 
     # Errors

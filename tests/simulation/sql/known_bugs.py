@@ -75,10 +75,10 @@ def _stale_triggers() -> list[Patch]:
     configure_django()
     from raftlog.backends.sqlite3.capture.triggers import Capture
 
-    def renew(self: Capture) -> None:
+    def drop_if_outdated(self: Capture) -> None:
         self.schema.refresh()
 
-    return [(Capture, "renew", renew)]
+    return [(Capture, "drop_if_outdated", drop_if_outdated)]
 
 
 @mutation("applied-index-apart", "the applied index is written in a transaction of its own", workload="sql")

@@ -128,7 +128,7 @@ class ApplyPort(TransactionPort):
         apply_result = transaction.applier.apply(index, write_set)
         if apply_result.kind is not ApplyStatus.APPLIED:
             transaction.cursor.execute("ROLLBACK TO raftlog_triggers")
-            transaction.capture.sync()
+            transaction.capture.reload_installed()
         transaction.cursor.execute("RELEASE raftlog_triggers")
         return apply_result
 

@@ -14,6 +14,9 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 MAX_UNCHECKED: Final = 10_000  # references that are collected before the valid ones are dropped
 
+# A foreign key, and values of its columns. A parent row must have these values if any child row does.
+Reference = tuple[ForeignKey, tuple[Any, ...]]
+
 
 class References:
     """Collects the foreign key references that one entry may have broken, and checks them when the entry ends.
@@ -26,7 +29,7 @@ class References:
         self._cursor = cursor
         self._schema = schema
         # The references to check, in the order of the changes.
-        self._unchecked: dict[tuple[ForeignKey, tuple[Any, ...]], None] = {}
+        self._unchecked: dict[Reference, None] = {}
         self._dangling_count = 0  # how many of them the last bound_memory() has left
         self._may_be_renamed = False  # whether a schema statement has run
         self._tables_before: list[str] = []  # before the last such statement, if a reference dangled then

@@ -14,7 +14,8 @@ from raftlog.apply.transactions.spool import Spool
 from raftlog.apply.transactions.step_builder import size_of
 from raftlog.apply.transactions.write_set import Assigned, Captured, Step
 
-# A change as (operation, table, values, extra). `extra` is Assigned.columns, an encoded step, or None.
+# A change in the temporary file: (operation, table, values, extra). For a changed row, `extra` is Assigned.columns or
+# None. For a step, `extra` is the encoded step and the other items are unused.
 _Row = tuple[int, int, tuple[Any, ...], set[int] | bytes | None]
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -29,12 +30,13 @@ def _as_row(change: Captured) -> _Row:
     return operation, table, values, getattr(values, "columns", None)
 
 
-def _from_row(row: _Row) -> Any:
+def _from_row(row: _Row) -> Captured:
     operation, table, values, extra = row
     if extra is None:
         return operation, table, values
     if isinstance(extra, bytes):
-        return _decode_step(extra)
+        step: Captured = _decode_step(extra)
+        return step
     assigned = Assigned(values)
     assigned.columns = extra
     return operation, table, assigned
@@ -45,9 +47,10 @@ class Changes:
 
     def __init__(self) -> None:
         self._spool = Spool()  # the older changes, in encoded batches
-        self._starts = [0]  # the position of the first change of each of those batches, and last that of `_recent`
+        # The position of each batch's first change. The last item is for `_recent`, which counts as the last batch.
+        self._starts = [0]
         self._recent: list[Captured] = []
-        self._size = 0  # of `_recent`, including changes that were truncated
+        self._size = 0  # the estimated bytes of `_recent`. truncate() does not reduce it
 
     def __len__(self) -> int:
         return self._starts[-1] + len(self._recent)

@@ -1,5 +1,7 @@
 """Runs a large statement and computes the checksum of the rows that it changes, on its origin and on each node.
 
+The row count and the checksum are the statement's *proof*: a node that gets the origin's has changed the same rows.
+
 RETURNING gives a few columns of each row, which is much cheaper than capturing the row with a trigger. A statement
 that deletes rows or sets constants has no values to compare, so SQLite sums up its keys without returning any rows.
 """
@@ -8,17 +10,18 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 import msgspec
 
 from raftlog.apply.transactions.table_schema import ForeignKey, quoted
 from raftlog.apply.transactions.write_set import DELETE, Replay, Selection
+from raftlog.backends.sqlite3.apply.references import Reference
 from raftlog.backends.sqlite3.schema.columns import affinity
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 
-BATCH: Final = 100  # rows
+FETCH_ROWS: Final = 100  # at a time
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -28,16 +31,19 @@ class Proof(NamedTuple):
 
     rows: int
     checksum: int
-    dangling: set[tuple[ForeignKey, tuple[Any, ...]]]
+    dangling: set[Reference]
 
 
 def run_with_checksum(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys: Sequence[ForeignKey] = ()) -> Proof:
-    """Run the statement. `keys` are foreign keys to watch: for a DELETE those to the table, and otherwise its own."""
+    """Run the statement, and collect the references of the foreign `keys` that it leaves dangling.
+
+    For a DELETE, `keys` refer to the statement's table. For an INSERT or UPDATE, they are that table's own.
+    """
     if step.selection is not None:
         return _run_with_checksum_by_keys(cursor, schema, step, step.selection)
     returned = _checksum_expressions(schema, step)
     width = len(returned)
-    # Each foreign key, and the slice of a returned row that says whether its reference dangles and has its values.
+    # Each foreign key adds a slice to the returned rows: a flag for whether the reference dangles, then its values.
     slices: list[tuple[ForeignKey, slice]] = []
     for key in keys:
         expressions = _reference_expressions(step.table, key, is_delete=step.operation == DELETE)
@@ -47,13 +53,15 @@ def run_with_checksum(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys
     cursor.execute(f"{step.sql} RETURNING {listed}", step.parameters)
 
     count, checksum = 0, 0
-    dangling: set[tuple[ForeignKey, tuple[Any, ...]]] = set()
-    while rows := cursor.fetchmany(BATCH):
+    dangling: set[Reference] = set()
+    while rows := cursor.fetchmany(FETCH_ROWS):
         count += len(rows)
         values = [row[:width] for row in rows] if keys else rows
         checksum += sum(map(crc32, map(_encode, values)))
         for key, part in slices:
-            dangling.update((key, row[part][1:]) for row in rows if row[part.start])
+            for row in rows:
+                if row[part.start]:
+                    dangling.add((key, row[part][1:]))
     return Proof(count, checksum, dangling)
 
 

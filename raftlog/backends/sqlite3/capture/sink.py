@@ -8,26 +8,32 @@ from typing import Any
 
 from django.db.utils import OperationalError
 
-from raftlog.apply.transactions.table_schema import ForeignKey
-from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, Value
+from raftlog.backends.sqlite3.apply.references import Reference
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 from raftlog.exceptions.database import NotReplicable
 
+# Position in a change's values -> a number -> the stored value that SQLite may have converted to that number.
+_PreservedValues = dict[int, dict[Value, Value]]
 
-class ManyRows(Exception):
-    """Stops a statement that has reached RowSink.rows_left."""
+
+class RowLimitReached(Exception):
+    """Stops a statement that changes too many rows, so that the Writer can try to replicate it as SQL instead."""
 
 
 class RowSink:
     """Receives rows from the triggers, with the connection's lock held.
 
-    It must not refer to the connection. SQLite keeps the functions, and therefore this object, alive for as long as the
-    connection. Python's garbage collector cannot see that reference, so it would never free the cycle.
+    The `table` argument of each function is the *trigger number* under which Capture has installed a table's triggers.
+
+    A sink must not refer to the connection. SQLite keeps the functions, and therefore this object, alive for as long
+    as the connection. Python's garbage collector cannot see that reference, so it would never free the cycle.
     """
 
     def __init__(self) -> None:
-        self.rows_left = -1  # until the running statement is stopped, or negative for no limit. The Writer sets it
+        # How many more rows the running statement may change, or None for no limit. The Writer sets it.
+        self.rows_left: int | None = None
         # Whether changed rows are ignored, because raftlog itself or a replayed statement is changing them. If neither
         # this nor `enabled` is set, a changed row is an error.
         self.muted = False
@@ -37,23 +43,23 @@ class RowSink:
 
     def clear(self, *, enabled: bool = False) -> None:
         self.changes = Changes()  # in order, without those that were undone
-        self.statements: list[int] = []  # the positions of the schema statements in `changes`
+        self.statement_positions: list[int] = []  # of the schema statements in `changes`
         # Whether changed rows are recorded, which is the case while a transaction is writing.
         self.enabled = enabled
         # An error raised inside a trigger. SQLite replaces it with its own, so Writer.fail() re-raises it.
         self.error: Exception | None = None
         # The values of a wide row received so far (see on_part()).
-        self._parts: tuple[Any, ...] = ()
+        self._parts: tuple[Value, ...] = ()
         # Trigger number -> the rows that the next written row would replace.
-        self._conflicting: dict[int, list[tuple[Any, ...]]] = {}
-        # Trigger number -> the watched columns that the next update sets.
+        self._conflicting: dict[int, list[tuple[Value, ...]]] = {}
+        # Trigger number -> the positions of the columns that on_sets() has reported for the next updated row.
         self._assigned: dict[int, set[int]] = {}
-        # Trigger number -> position in a change's values -> a number -> the value that SQLite may convert to it.
-        self._preserved: dict[int, dict[int, dict[Any, Any]]] = {}
-        # References that a replayed statement has left dangling, at least for a moment.
-        self.references_to_check: set[tuple[ForeignKey, tuple[Any, ...]]] = set()
+        # Trigger number -> the values that on_preserve() has received.
+        self._preserved: dict[int, _PreservedValues] = {}
+        # Foreign key references that dangled during a large statement, and must be checked again on commit.
+        self.references_to_check: set[Reference] = set()
 
-    def on_row(self, operation: int, table: int, *values: Any) -> None:
+    def on_row(self, operation: int, table: int, *values: Value) -> None:
         """Called after each row has changed. For an update, `values` are the old image followed by the new one."""
         if not self.enabled:
             self._reject_unless_muted(table)
@@ -67,28 +73,30 @@ class RowSink:
             values = Assigned(values)
             values.columns = self._assigned.pop(table)
         try:
-            if not self.rows_left:
-                raise ManyRows
-            self.rows_left -= 1
+            if self.rows_left is not None:
+                if self.rows_left == 0:
+                    raise RowLimitReached
+                self.rows_left -= 1
             if self._conflicting and operation != DELETE:
                 for replaced in self._conflicting.pop(table, ()):
                     self.changes.append((DELETE, table, replaced))
             self.changes.append((operation, table, values))
-        except (ManyRows, OperationalError) as error:
+        except (RowLimitReached, OperationalError) as error:
             self.error = error
             raise
 
-    def on_part(self, *values: Any) -> None:
+    def on_part(self, *values: Value) -> None:
         """Receive the leading values of a row that has too many for one call."""
         self._parts += values
 
-    def on_preserve(self, table: int, position: int, number: Any, value: Any) -> None:
+    def on_preserve(self, table: int, position: int, number: Value, value: Value) -> None:
         """Called before a row changes, with a value that SQLite may convert to `number` (converted.py)."""
         if self.enabled:
             self._preserved.setdefault(table, {}).setdefault(position, {})[number] = value
 
     @staticmethod
-    def _restore(preserved: dict[int, dict[Any, Any]], values: tuple[Any, ...]) -> tuple[Any, ...]:
+    def _restore(preserved: _PreservedValues, values: tuple[Value, ...]) -> tuple[Value, ...]:
+        """Replace each value that SQLite has converted with the one that the table stores."""
         return tuple(preserved.get(position, {}).pop(value, value) for position, value in enumerate(values))
 
     def on_sets(self, table: int, position: int) -> None:
@@ -97,11 +105,14 @@ class RowSink:
             self._assigned.setdefault(table, set()).add(position)
 
     def on_writing(self, table: int) -> None:
-        """Called before each row is written. Any pending matches belong to a skipped row, which replaced nothing."""
+        """Called before each row is written (replaced.py).
+
+        If on_conflicting() has left any rows, the previous row was skipped and so did not replace them.
+        """
         self._conflicting.pop(table, None)
 
-    def on_conflicting(self, table: int, *values: Any) -> None:
-        """Receive a row that has a unique value of the one that is about to be written (replaced.py)."""
+    def on_conflicting(self, table: int, *values: Value) -> None:
+        """Receive an existing row that shares a unique value with the row about to be written (replaced.py)."""
         self._conflicting.setdefault(table, []).append(self._parts + values)
         self._parts = ()
 
@@ -129,7 +140,7 @@ class RowSink:
     def truncate(self, length: int) -> None:
         """Discard all but the first `length` changes, because SQLite has undone the rest."""
         self.changes.truncate(length)
-        self.statements = [position for position in self.statements if position < length]
+        self.statement_positions = [position for position in self.statement_positions if position < length]
         self._parts = ()
         self._conflicting.clear()
         self._assigned.clear()

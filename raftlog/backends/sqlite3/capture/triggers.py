@@ -20,6 +20,7 @@ from typing import Final
 
 from django.db.utils import IntegrityError
 
+from raftlog.apply.transactions.row_ids import Key
 from raftlog.apply.transactions.table_schema import UnsupportedTable, quoted
 from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, is_same, row_hash
 from raftlog.backends.sqlite3.apply.references import References
@@ -72,7 +73,7 @@ class Capture:
         self.installed: dict[str, int] = {}  # table -> trigger number, or 0 for a view, which has none
         self._numbers = itertools.count(1)
         # Whether triggers have been created or dropped since the last rolled_back() or committed().
-        self._dirty = False
+        self._have_triggers_changed = False
         self._version = -1  # the schema_version that the triggers were created for
         create_function = sqlite3.Connection.create_function  # raftlog's subclass refuses these names
         create_function(connection, "raftlog_capture", -1, self.sink.on_row)
@@ -84,14 +85,17 @@ class Capture:
         self._is_recursive: bool | None = None  # the last value set for PRAGMA recursive_triggers
         # Whether install() also creates the triggers from replaced.py.
         self._captures_replaced = False
-        # Whether only a statement of the current transaction needs those, so that renew() drops them again.
+        # Whether before_replace() has enabled those triggers for one transaction. drop_if_outdated() then drops them.
         self._has_run_replace = False
+
+    # Questions about the captured rows
 
     def check_foreign_keys(self) -> None:
         """Check deferred foreign keys, which SQLite would check only on COMMIT (rule: apply results)."""
-        references, changes = References(self._cursor, self.schema), self.sink.changes
+        references = References(self._cursor, self.schema)
+        changes = self.sink.changes
         # Rows from before a schema statement may be in tables that it has dropped. The dry run checks those.
-        since_statement = changes.between(max(self.sink.statements, default=0), len(changes))
+        since_statement = changes.between(max(self.sink.statement_positions, default=0), len(changes))
         for table_schema, old, new in changed_rows(since_statement, self.sink.table_schemas):
             if not table_schema.foreign_keys and not self.schema.referring_to(table_schema.name):
                 continue
@@ -116,17 +120,23 @@ class Capture:
         """
         if self._cursor.execute("SELECT changes()").fetchall() != [(0,)]:
             return True
-        sink, compared = self.sink, set()
+        sink = self.sink
+        compared: set[tuple[str, Key]] = set()
         for table, old, new in changed_rows(sink.changes.between(start, len(sink.changes)), sink.table_schemas):
             # Before the change, the old key had the old row, and the new key had none.
             for image, rows_before in ((old, [old]), (new, [])):
-                if image is None or (table.name, key := table.key_of(image)) in compared:
+                if image is None:
+                    continue
+                key = table.key_of(image)
+                if (table.name, key) in compared:
                     continue
                 compared.add((table.name, key))
                 rows_now = self._cursor.execute(table.select_by_key(), key).fetchall()
                 if row_hash(rows_now) != row_hash(rows_before):
                     return True
         return False
+
+    # Creating and dropping the triggers
 
     def install(self, table: str) -> None:
         """Create a table's triggers. Raises UnsupportedTable or KeyError."""
@@ -142,10 +152,13 @@ class Capture:
             self._cursor.execute(statement)
         self.sink.table_schemas[number] = table_schema
         self.installed[table] = number
-        self._dirty = True
+        self._have_triggers_changed = True
 
     def _choose_recursion(self) -> None:
-        """Choose how the rows that REPLACE deletes are captured (replaced.py)."""
+        """Capture the rows that REPLACE deletes with recursive_triggers, unless the project has triggers of its own.
+
+        In that case, use the triggers of replaced.py if any definition in the schema mentions REPLACE.
+        """
         is_recursive = not self.schema.has_triggers()
         self._set_recursion(on=is_recursive)
         if not is_recursive and not self._captures_replaced:
@@ -173,12 +186,12 @@ class Capture:
                 self._cursor.execute(f'DROP TRIGGER IF EXISTS temp."{name}"')
         self.installed = {}
         self.schema.forget()
-        self._dirty = True
+        self._have_triggers_changed = True
         self._set_recursion(on=False)  # the statement may create a trigger and then fire it
 
-    def sync(self) -> None:
+    def reload_installed(self) -> None:
         """Find out which triggers exist after a rollback to a savepoint."""
-        if not self._dirty:
+        if not self._have_triggers_changed:
             return
         names = self._cursor.execute(_TRIGGERS_LIKE, (f"{_ON_DELETE}_*",)).fetchall()
         numbers = [int(name.rpartition("_")[2]) for (name,) in names]
@@ -189,19 +202,19 @@ class Capture:
             self._captures_replaced = bool(self._cursor.execute(_TRIGGERS_LIKE, ("raftlog_bi_*",)).fetchall())
 
     def rolled_back(self) -> None:
-        """Recreate the triggers that the rollback removed. They are now outside a transaction, so they persist."""
-        if not self._dirty:
+        """Called after a ROLLBACK. Recreate the triggers that it removed, outside a transaction so that they stay."""
+        if not self._have_triggers_changed:
             return
         wanted = set(self.installed)
-        self.sync()
-        self.renew()
+        self.reload_installed()
+        self.drop_if_outdated()
         for table in sorted(wanted - set(self.installed)):
             with suppress(KeyError, UnsupportedTable):  # the transaction had created or rebuilt the table
                 self.install(table)
         self._forget_old_schemas()
 
     def _forget_old_schemas(self) -> None:
-        self._dirty = False
+        self._have_triggers_changed = False
         used = set(self.installed.values())
         self.sink.table_schemas = {
             number: table_schema for number, table_schema in self.sink.table_schemas.items() if number in used
@@ -209,16 +222,16 @@ class Capture:
 
     def committed(self) -> None:
         """Note that the state machine has committed a transaction, so its triggers persist and match the schema."""
-        if self._dirty:
+        if self._have_triggers_changed:
             self.schema.refresh()
             self._version = self.schema.version
             self._forget_old_schemas()
 
-    def renew(self) -> None:
+    def drop_if_outdated(self) -> None:
         """Drop the triggers if the schema has changed. Call this outside a transaction, holding the write lock.
 
-        Triggers that an earlier transaction created for a REPLACE are dropped too, because not every table supports
-        them.
+        They are also dropped after a transaction has run a REPLACE. Otherwise install() would keep adding the triggers
+        of replaced.py, which not every table supports.
         """
         self.schema.refresh()
         if self._version != self.schema.version or self._has_run_replace:
@@ -239,4 +252,4 @@ class Capture:
         self._cursor.execute(f"PRAGMA temp_store = {other_store}")
         self._cursor.execute(f"PRAGMA temp_store = {store}")
         self.installed = {}
-        self._dirty = True
+        self._have_triggers_changed = True

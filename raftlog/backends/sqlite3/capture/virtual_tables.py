@@ -16,7 +16,7 @@ from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.tokens import sqlite_tokens
 
-_STORED: Final = (type(None), int, float, str, bytes)
+_STORED_TYPES: Final = (type(None), int, float, str, bytes)
 
 
 def virtual_write(
@@ -42,7 +42,7 @@ def as_stored(cursor: sqlite3.Cursor, parameters: Any) -> list[Any] | dict[str, 
     """Return a statement's parameters as SQLite receives them from the adapters."""
     is_named = isinstance(parameters, Mapping)
     values = [
-        value if type(value) in _STORED else cursor.execute("SELECT ?", (value,)).fetchone()[0]
+        value if type(value) in _STORED_TYPES else cursor.execute("SELECT ?", (value,)).fetchone()[0]
         for value in (parameters.values() if is_named else parameters)
     ]
     return dict(zip(parameters, values, strict=True)) if is_named else values

@@ -12,6 +12,7 @@ from raftlog.apply.transactions.write_set import Addition, Captured, SequenceSet
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
 from raftlog.backends.sqlite3.apply.counters import set_counter
 from raftlog.backends.sqlite3.capture.changes import Changes
+from raftlog.backends.sqlite3.capture.savepoints import Savepoint
 from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.connection.db_config import switch_triggers
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
@@ -23,7 +24,7 @@ def redo(
     cursor: sqlite3.Cursor,
     changes: Changes,
     table_schemas: Mapping[int, SQLiteTable],
-    savepoints: Sequence[tuple[str, int]],
+    savepoints: Sequence[Savepoint],
     schema: Schema,
 ) -> None:
     """Redo the changes, and recreate each savepoint at its position. Raises UniqueConflict or Refused.
@@ -36,6 +37,7 @@ def redo(
         switch_triggers(cursor.connection, on=False)
     try:
         start = 0
+        # Each iteration redoes the changes up to a savepoint and creates it. The last one redoes the rest.
         for name, stop in [*savepoints, (None, len(changes))]:
             copies.create(schema.virtual_tables)
             for change in changes.between(start, stop):
@@ -43,7 +45,7 @@ def redo(
                     _write_row(cursor, change, table_schemas)
                 else:
                     _run_step(cursor, change, schema)
-            copies.drop()  # before the savepoint, or rolling back to it would restore them
+            copies.drop()  # first, because a rollback to the savepoint would otherwise restore the copies
             if name is not None:
                 cursor.execute(f"SAVEPOINT {quoted(name)}")
             start = stop
