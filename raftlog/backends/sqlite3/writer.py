@@ -9,9 +9,8 @@ Rules: order of changes, captured or refused, schema entries, large statements, 
 from __future__ import annotations
 
 import sqlite3
-from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, Final, NoReturn
 
@@ -19,9 +18,9 @@ from django.db.utils import OperationalError
 from msgspec.structs import replace
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, ForeignKey, UnsupportedTable
-from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, SequenceSet, Statement
-from raftlog.backends.sqlite3.apply.counters import read_counters
+from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, Statement
 from raftlog.backends.sqlite3.autocommit import run_in_autocommit
+from raftlog.backends.sqlite3.capture.counters import capturing_counters
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
 from raftlog.backends.sqlite3.capture.sink import RowLimitReached
 from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
@@ -36,13 +35,7 @@ from raftlog.backends.transaction import State
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql import large_statements
 
-_UNCAPTURED: Final = frozenset({"sqlite_sequence", *OWN_TABLES})
-
-
-def _irregular(counters: list[tuple[Any, Any]]) -> set[str]:
-    """Describe the rows of sqlite_sequence that SQLite itself would not have written."""
-    names = Counter(name for name, _ in counters)
-    return {repr(row) for row in counters if type(row[0]) is not str or type(row[1]) is not int or names[row[0]] > 1}
+_TABLES_WITHOUT_TRIGGERS: Final = frozenset({"sqlite_sequence", *OWN_TABLES})
 
 
 class Writer:
@@ -50,7 +43,8 @@ class Writer:
 
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
-        # How many changes had been captured before the running execution. Those remain if it fails.
+        # An *execution* runs the statement with one set of parameters. If it fails, SQLite undoes only that execution,
+        # so this many captured changes remain.
         self._changes_before_execution = 0
         # How many changes raftlog had captured, and SQLite had counted, before the running statement.
         self._captured_before = 0
@@ -76,7 +70,8 @@ class Writer:
         start = len(transaction.capture.sink.changes)
         may_replay = info.may_be_large and not is_many and not info.sets_sequence
         self.capture(cursor, parameter_sets, info, is_many=is_many, may_replay=may_replay)
-        # An addition avoids conflicts, of which there are none under the cluster's write lock.
+        # An UPDATE such as `n = n + 1` can be replicated as an addition, which avoids conflicts. That helps only an
+        # optimistic transaction, because there are no conflicts under the cluster's write lock.
         may_be_addition = transaction.cluster_lock.is_optimistic and not is_many
         if may_be_addition and transaction.dependencies.record_as_addition(info, parameter_sets[0], start):
             return
@@ -84,7 +79,11 @@ class Writer:
             transaction.dependencies.read_set.add(info, parameters)
 
     def _write_in_autocommit(self, run: Callable[[], None], parameters: Any) -> None:
-        """As SQLite does, commit the changes that a failed statement has not undone, and then raise its error."""
+        """Run a statement in a transaction of its own.
+
+        If a trigger stops the statement with RAISE(FAIL), SQLite keeps the changes made so far. As on the stock
+        backend, these are committed before the error is raised.
+        """
         failure: sqlite3.Error | None = None
 
         def attempt() -> None:
@@ -115,10 +114,13 @@ class Writer:
         """Run a writing statement, and discard any captured changes that SQLite undoes.
 
         The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
-        installed and the statement is retried. With `may_replay`, one that changes many rows is recorded as SQL.
+        installed and the statement is retried. With `may_replay`, a statement that changes too many rows is stopped,
+        and then run again and recorded as SQL. If that would be unsafe, it is captured again without the limit.
         """
         transaction = self._transaction
-        authorizer, capture, sink = transaction.authorizer, transaction.capture, transaction.capture.sink
+        authorizer = transaction.authorizer
+        capture = transaction.capture
+        sink = capture.sink
         transaction.dependencies.read_set.before_change(transaction.read_ahead)
         if info.replaces:
             with transaction.internal():
@@ -150,13 +152,18 @@ class Writer:
             transaction.tables_to_check |= info.writes
 
     def _execute(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+        transaction = self._transaction
         sql = info.sql
         if self._has_no_triggers(info):
-            # SQLite consults the authorizer only when it prepares a statement. Under its own text, a plain
-            # sqlite3.Cursor could run this one from the statement cache, and no trigger would notice.
+            # SQLite consults the authorizer only when it prepares a statement, and prepared statements are cached by
+            # their text. A plain sqlite3.Cursor could therefore run the same SQL later without being refused, and no
+            # trigger would notice the write. The comment gives this statement a different text.
             sql += "\n/* raftlog */"
-        executions = self._one_by_one(info, parameter_sets)
-        with self._recording_counters() if info.sets_sequence else nullcontext():
+        executions = self._executions(info, parameter_sets)
+        counters: AbstractContextManager[None] = nullcontext()
+        if info.sets_sequence:
+            counters = capturing_counters(transaction.cursor, transaction.authorizer, transaction.capture.sink)
+        with counters:
             if is_many:
                 cursor.run_many(sql, executions)
             else:
@@ -166,12 +173,11 @@ class Writer:
                 cursor.read_ahead()
             self._check_captured(info)
 
-    def _one_by_one(self, info: StatementInfo, parameter_sets: list[Any]) -> Iterator[Any]:
+    def _executions(self, info: StatementInfo, parameter_sets: list[Any]) -> Iterator[Any]:
         """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
         transaction = self._transaction
         virtual_tables = transaction.capture.schema.virtual_tables
         for parameters in parameter_sets:
-            # SQLite undoes only the execution that failed, so the earlier ones stay captured.
             self._changes_before_execution = len(transaction.capture.sink.changes)
             step = None
             if virtual_tables.named(info.target):
@@ -182,7 +188,9 @@ class Writer:
                 transaction.capture.sink.changes.append(step)
 
     def _discard_undone(self, error: sqlite3.Error, info: StatementInfo) -> None:
-        transaction, capture = self._transaction, self._transaction.capture
+        """Discard the captured changes of a failed execution, unless SQLite has kept them."""
+        transaction = self._transaction
+        capture = transaction.capture
         start = self._changes_before_execution
         if isinstance(error, sqlite3.IntegrityError) and has_open_transaction(transaction.connection):
             with transaction.internal():
@@ -201,32 +209,9 @@ class Writer:
                     raise NotReplicable(str(error)) from None
 
     def _has_no_triggers(self, info: StatementInfo) -> bool:
-        return info.target in _UNCAPTURED or bool(self._transaction.capture.schema.virtual_tables.named(info.target))
-
-    @contextmanager
-    def _recording_counters(self) -> Iterator[None]:
-        """Wrap a statement that may change sqlite_sequence, on which SQLite allows no triggers."""
-        transaction = self._transaction
-        before, start = self._read_counters(), len(transaction.capture.sink.changes)
-        transaction.execute_internally("SAVEPOINT raftlog_counters")
-        try:
-            yield
-            after = self._read_counters()
-            if irregular := _irregular(after) - _irregular(before):
-                transaction.execute_internally("ROLLBACK TO raftlog_counters")
-                transaction.capture.sink.truncate(start)
-                raise NotReplicable(
-                    f"sqlite_sequence cannot have the row {min(irregular)}, because all hosts allocate keys from it; "
-                    "keep at most one row for each table, with its name and an integer"
-                )
-        finally:
-            if has_open_transaction(transaction.connection):
-                transaction.execute_internally("RELEASE raftlog_counters")
-        old = {name: value for name, value in before if type(name) is str}
-        new = {name: value for name, value in after if type(name) is str}
-        for table in sorted(old.keys() | new.keys()):
-            if old.get(table) != new.get(table) or (table in old) != (table in new):
-                transaction.capture.sink.changes.append(SequenceSet(table, new.get(table)))
+        return info.target in _TABLES_WITHOUT_TRIGGERS or bool(
+            self._transaction.capture.schema.virtual_tables.named(info.target)
+        )
 
     def _check_captured(self, info: StatementInfo) -> None:
         """Abort the transaction if SQLite has counted more changed rows than were captured, whatever the cause."""
@@ -251,10 +236,6 @@ class Writer:
             )
             transaction.raise_if_dead()
 
-    def _read_counters(self) -> list[tuple[Any, Any]]:
-        with self._transaction.internal():
-            return read_counters(self._transaction.cursor)
-
     # Statements that are replicated as SQL
 
     def _replay_large(self, cursor: GuardedCursor, parameters: Any, info: StatementInfo) -> bool:
@@ -262,7 +243,8 @@ class Writer:
         transaction = self._transaction
         transaction.write_under_lock()
         capture = transaction.capture
-        # After a schema statement has computed values, each host has its own until the end of the entry.
+        # If an earlier schema statement has computed values, such as timestamps, they may differ between hosts until
+        # the end of the entry. This statement could then give each host different rows.
         if transaction.altered_tables.has_computed:
             return False
         try:
@@ -271,9 +253,10 @@ class Writer:
                 step = as_replay(transaction.cursor, capture.schema, info.sql, parameters, info.declared_target())
                 if step is None:
                     return False
-                if keys := self._keys_at_risk(step):
-                    step = replace(step, selection=None)  # checking them needs each row, which a proof by keys skips
-                proof = run_with_checksum(transaction.cursor, capture.schema, step, keys)
+                if foreign_keys := self._foreign_keys_at_risk(step):
+                    # With a selection, the checksum is computed without returning the rows, which the check needs.
+                    step = replace(step, selection=None)
+                proof = run_with_checksum(transaction.cursor, capture.schema, step, foreign_keys)
                 cursor.set_replayed_count(proof.rows)
                 self.changed_rows = proof.rows
         except sqlite3.Error as error:
@@ -282,7 +265,7 @@ class Writer:
         capture.sink.changes.append(replace(step, count=proof.rows, checksum=proof.checksum))
         return True
 
-    def _keys_at_risk(self, step: Replay) -> list[ForeignKey]:
+    def _foreign_keys_at_risk(self, step: Replay) -> list[ForeignKey]:
         """Return the foreign keys that the statement may violate. SQLite would check those only on COMMIT."""
         schema = self._transaction.capture.schema
         if not self._transaction.database.pragma("foreign_keys"):
@@ -296,9 +279,14 @@ class Writer:
     def replay(
         self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo, undo: Callable[[Exception], None]
     ) -> None:
-        """Run a statement and record it as SQL. If its effects cannot be replicated, `undo` is given the error."""
+        """Run a statement and record it as SQL.
+
+        If it creates a trigger that cannot be replicated, `undo` is called with the error and must roll it back.
+        """
         transaction = self._transaction
-        authorizer, capture, sink = transaction.authorizer, transaction.capture, transaction.capture.sink
+        authorizer = transaction.authorizer
+        capture = transaction.capture
+        sink = capture.sink
         with transaction.internal():
             settings = read_pragmas(transaction.cursor)
             capture.drop()
@@ -337,7 +325,8 @@ class Writer:
             # SQLite rolls back automatically after an interrupt, a full disk or an I/O error.
             transaction.die(OperationalError(f"the transaction was rolled back by SQLite: {error}. Retry it"))
             raise error
-        cause, transaction.capture.sink.error = transaction.capture.sink.error, None
+        cause = transaction.capture.sink.error  # raised inside a capture trigger
+        transaction.capture.sink.error = None
         if cause is not None:
             raise cause from None
         if transaction.authorizer.refusal:

@@ -10,8 +10,11 @@ from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 
 LAST_KEY: Final = 2**63 - 1
 
+# A table's name and its counter. The application can write values of any type to sqlite_sequence.
+CounterRow = tuple[Any, Any]
 
-def read_counters(cursor: sqlite3.Cursor) -> list[tuple[Any, Any]]:
+
+def read_counters(cursor: sqlite3.Cursor) -> list[CounterRow]:
     """Return the rows of sqlite_sequence. That table exists only once some table has used AUTOINCREMENT."""
     if not cursor.execute("SELECT 1 FROM main.sqlite_master WHERE name = 'sqlite_sequence'").fetchall():
         return []
