@@ -32,7 +32,7 @@ class State(enum.Enum):
     OPEN = "open"
     # SQLite only: the transaction holds the host's write lock, and its changes are being captured.
     WRITING = "writing"
-    # SQLite only: it has given the host's write lock back, and redoes its changes before its next statement.
+    # SQLite only: the transaction has released the host's write lock, and redoes its changes when it resumes.
     PAUSED = "paused"
     # Rolled back by raftlog or the database. Every statement raises the reason until the outermost block exits.
     DEAD = "dead"
@@ -43,11 +43,11 @@ class BaseTransaction(ABC):
 
     def __init__(self, log: TransactionLog, *, max_bytes: int) -> None:
         self.log = log
-        # Whether the next statement is the first of a request, task or transaction. A result that an earlier one has
-        # left open must not keep it on an old snapshot.
+        # Whether the next statement is the first of a request, task or transaction. Any result that is still open is
+        # then fetched first, because it would keep the statement on an old snapshot.
         self.starts_work = True
         self.max_bytes = max_bytes
-        # set_autocommit(False): the next statement begins a transaction. On SQLite, a read does not.
+        # Whether set_autocommit(False) is in effect, so that a statement begins a transaction (on SQLite, not a read).
         self.manual = False
         self.state = State.IDLE
         # The bytes by which statements that every host replays have enlarged the database, if the backend can tell.
@@ -75,7 +75,7 @@ class BaseTransaction(ABC):
         if self.starts_work and not freshness.allowed_staleness():
             self.starts_work = False
             self.read_ahead()
-        if self._is_fresh_anyway() or freshness.is_fresh(self.log, read_tables):
+        if self._is_fresh_by_lock() or freshness.is_fresh(self.log, read_tables):
             return
         try:
             self._wait_for_confirmation()
@@ -84,8 +84,8 @@ class BaseTransaction(ABC):
                 raise TransactionNotProposed(f"nothing was done: {error}") from error
             raise
 
-    def _is_fresh_anyway(self) -> bool:
-        """Return whether a lock shows that this host has all commits."""
+    def _is_fresh_by_lock(self) -> bool:
+        """Return whether the connection holds a lock that guarantees that this host has applied every commit."""
         return False
 
     def _wait_for_confirmation(self) -> None:
@@ -108,6 +108,7 @@ class BaseTransaction(ABC):
         self._fatal_error = fatal_error
 
     def _end_dead(self) -> None:
+        """End an aborted transaction that the application tries to commit, and raise the reason for the abort."""
         fatal_error = self._fatal_error
         self._abandon()
         if fatal_error is not None:
@@ -125,7 +126,10 @@ class BaseTransaction(ABC):
 
     @contextmanager
     def committing(self) -> Iterator[None]:
-        """Wrap a commit. A failure of the upkeep after it must not make the transaction look failed."""
+        """Wrap a commit, and then call the functions passed to when_committed().
+
+        Their errors are only logged, because the application would otherwise assume that the commit has failed.
+        """
         due = list(self._upkeep)
         yield
         for upkeep in due:
@@ -153,16 +157,17 @@ class BaseTransaction(ABC):
     def _send(self, write_set: WriteSet) -> ApplyResult:
         """Propose the write set as one entry or, if it is large, in fragments (rule: fragments)."""
         body = fragments.encode_rest(write_set)
-        in_parts = write_set.steps.size if isinstance(write_set.steps, fragments.Parts) else 0
-        size = len(body) + in_parts
+        # The steps of a large transaction have already been encoded in parts, and are not in `body`.
+        parts_bytes = write_set.steps.size if isinstance(write_set.steps, fragments.Parts) else 0
+        size = len(body) + parts_bytes
         if size > self.max_bytes:
             raise too_large(size, self.max_bytes, (name for name, _ in write_set.tables))
         if max(size, self.growth) > fragments.FRAGMENT_BYTES:
             # The fragments are stored in the database before the rows are, and the rows pass through its WAL.
-            self._require_space(size, size + 2 * max(size, self.growth))
-        if not in_parts and size <= fragments.FRAGMENT_BYTES:
+            self._require_space(log=size, database=size + 2 * max(size, self.growth))
+        if not parts_bytes and size <= fragments.FRAGMENT_BYTES:
             return self.apply_result_of(write_set, body)
-        stream = os.urandom(16)
+        stream = os.urandom(16)  # identifies the fragments of this transaction
         try:
             for entry in fragments.cut(write_set, body, stream):
                 if not entry.is_fragment:
@@ -177,7 +182,10 @@ class BaseTransaction(ABC):
         self.log.require_space(log, database)
 
     def _discard(self, stream: bytes) -> None:
-        """Have the fragments deleted now. After any other failure the log may be out of reach, and they expire."""
+        """Propose to delete the fragments of a transaction that did not get the write lock, or has lost it.
+
+        After other failures the log may be unreachable, so the fragments are left to expire.
+        """
         entry = fragments.discard(stream)
         with suppress(TransactionNotProposed):
             self._commit_entry(entry, encode_write_set(entry))
@@ -196,6 +204,7 @@ class BaseTransaction(ABC):
         return apply_result
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
+        """Return the error for an entry that was not applied, and count it if it is a conflict."""
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
             count_conflict(apply_result.tables)
             effects.note_conflict()

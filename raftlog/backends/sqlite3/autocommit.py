@@ -9,11 +9,12 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from operator import length_hint
-from typing import Any, Final
+from typing import Final
 
 from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions import fragments
+from raftlog.backends.sqlite3.sql.statements import Parameters
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client import effects
@@ -23,12 +24,12 @@ from raftlog.exceptions.database import TransactionConflict
 MAX_ATTEMPTS: Final = 50
 
 
-def has_large_values(parameters: Any) -> bool:
-    """Return whether a statement's parameters take more than one fragment."""
+def has_large_values(parameters: Parameters) -> bool:
+    """Return whether a statement's parameters are too large for a single entry (rule: fragments)."""
     return isinstance(parameters, (list, tuple)) and sum(map(length_hint, parameters)) > fragments.FRAGMENT_BYTES
 
 
-def run_in_autocommit(transaction: Transaction, run: Callable[[], None], parameters: Any = ()) -> None:
+def run_in_autocommit(transaction: Transaction, run: Callable[[], None], parameters: Parameters = ()) -> None:
     """Call `run` between a BEGIN and a COMMIT, and do so again after a conflict."""
     # A statement with large values is costly to repeat, so it skips the attempt without the lock.
     skipped = 1 if has_large_values(parameters) else 0
@@ -60,4 +61,4 @@ def _attempt(transaction: Transaction, run: Callable[[], None], attempt: int) ->
         if not (may_be_outdated and isinstance(error, (sqlite3.Error, IntegrityError))):
             raise
     if is_optimistic and not transaction.has_proposed:
-        _attempt(transaction, run, attempt + 1)
+        _attempt(transaction, run, attempt + 1)  # every attempt after the first takes the lock

@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from raftlog.apply.applying import is_applying, runs_command
 from raftlog.backends.sqlite3 import upkeep
@@ -22,7 +22,7 @@ from raftlog.backends.sqlite3.connection.raw import GuardedCursor
 from raftlog.backends.sqlite3.optimistic.fast_insert import FastInsert
 from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
-from raftlog.backends.sqlite3.sql.statements import StatementInfo, describe
+from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo, describe
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.transaction import State
@@ -32,8 +32,9 @@ from raftlog.raft.server.table_marks import EVERYTHING
 from raftlog.sql.statements import StatementKind
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
-# The action and its first argument, as SQLite would pass them to an authorizer.
-_ACTIONS: Final = {
+# raftlog carries out these statements itself, so it must also call the application's authorizer for them. Each has the
+# action and the first argument that SQLite would pass.
+_AUTHORIZER_ACTIONS: Final = {
     StatementKind.BEGIN: (sqlite3.SQLITE_TRANSACTION, "BEGIN"),
     StatementKind.COMMIT: (sqlite3.SQLITE_TRANSACTION, "COMMIT"),
     StatementKind.ROLLBACK: (sqlite3.SQLITE_TRANSACTION, "ROLLBACK"),
@@ -59,24 +60,24 @@ class StatementInterceptor(ABC):
         self.replays_next = False
         self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses it
 
-    def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
+    def execute(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
         with self.transaction.lock:
             self._execute(cursor, sql, parameters, info)
 
-    def _execute(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _execute(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
         transaction, kind = self.transaction, info.kind
         if kind is StatementKind.OTHER:  # perhaps a PRAGMA
             sql = self._before_pragma(sql, info)
-        if kind in _ACTIONS:
-            action, operation = _ACTIONS[kind]
+        if kind in _AUTHORIZER_ACTIONS:
+            action, operation = _AUTHORIZER_ACTIONS[kind]
             if not transaction.connection.callbacks.announce(sql, action, operation, info.savepoint or None):
                 return  # the application's authorizer ignores the statement
         if kind is StatementKind.MAINTENANCE:
             self._maintain(cursor, parameters, info)
         elif self.replays_next or kind is StatementKind.SCHEMA:
-            self._schema(cursor, sql, parameters, info)
+            self._run_as_schema_change(cursor, sql, parameters, info)
         elif kind is StatementKind.READ or kind is StatementKind.OTHER:
             self._read(cursor, sql, parameters, info)
         elif kind is StatementKind.WRITE:
@@ -91,7 +92,7 @@ class StatementInterceptor(ABC):
         else:
             transaction.savepoint(kind, info.savepoint)
 
-    def _maintain(self, cursor: GuardedCursor, parameters: Any, info: StatementInfo) -> None:
+    def _maintain(self, cursor: GuardedCursor, parameters: Parameters, info: StatementInfo) -> None:
         if self.transaction.connection.callbacks.authorizer is not None:
             raise NotReplicable(
                 f"{info.word} runs on other connections, which this one's authorizer cannot control. "
@@ -122,12 +123,12 @@ class StatementInterceptor(ABC):
         if info.sets_temp_store:
             # A change of temp_store silently drops the TEMP triggers, and later writes would not be captured.
             if transaction.state is not State.IDLE:
-                return ""  # the open transaction needs its triggers, and the setting only affects speed
+                return ""  # skip it: the open transaction needs its triggers, and the setting only affects speed
             with transaction.internal():
                 transaction.capture.drop_all()
         return sql
 
-    def executemany(self, cursor: GuardedCursor, sql: str, parameter_sets: list[Any]) -> None:
+    def executemany(self, cursor: GuardedCursor, sql: str, parameter_sets: list[Parameters]) -> None:
         transaction = self.transaction
         info = self._statements.get(sql) or self._describe(sql)
         cursor.clear()
@@ -176,21 +177,24 @@ class StatementInterceptor(ABC):
         """Return whether Django must reopen the connection, because the database file has been replaced."""
 
     @abstractmethod
-    def _is_in_node(self) -> bool: ...
+    def _is_in_node(self) -> bool:
+        """Return whether this is the node's own connection, which cannot propose entries."""
 
     @abstractmethod
     def _begin(self, info: StatementInfo) -> None: ...
 
     @abstractmethod
-    def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None: ...
+    def _read(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None: ...
 
     @abstractmethod
     def _write(
-        self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
     ) -> None: ...
 
     @abstractmethod
-    def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _run_as_schema_change(
+        self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo
+    ) -> None:
         """Run DDL or a schema editor's table copy, which is replicated as a statement (rule: schema entries)."""
 
 
@@ -201,7 +205,7 @@ class ProposingInterceptor(StatementInterceptor):
         super().__init__(transaction, alias)
         self._read_tables = ReadTables(transaction.cursor)
 
-    def _execute(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _execute(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
         transaction, kind = self.transaction, info.kind
         # A schema editor runs a PRAGMA after its commit. If it has lost the lock by then, its changes are still
         # committed, so the PRAGMA must not raise WriteLockLost.
@@ -225,28 +229,31 @@ class ProposingInterceptor(StatementInterceptor):
     def _begin(self, info: StatementInfo) -> None:
         self.transaction.begin(is_immediate=info.is_immediate)
 
-    def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _read(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
         """Run a statement that appears not to write. It still may: SpatiaLite's functions change the schema."""
         transaction = self.transaction
         if transaction.state is not State.IDLE:
             transaction.raise_if_dead()
-            # Even for a PRAGMA, because Django expects `foreign_keys = OFF` to have no effect in a transaction.
+            # SQLite's transaction must be open even for a PRAGMA, because Django expects `foreign_keys = OFF` to have
+            # no effect in a transaction.
             transaction.open_snapshot()
         else:
             transaction.wait_until_fresh(partial(self._marks_of_query, info))
         authorizer = transaction.authorizer
         authorizer.preparing = info
-        failure = self._failure_of(cursor, sql, parameters)
-        if authorizer.refusal and self._learn_virtual_tables():
-            # Opening a virtual table also prepares writes, and the authorizer did not know about this table yet.
-            failure = self._failure_of(cursor, sql, parameters)
-        if authorizer.refusal and info.kind is StatementKind.READ:
-            self._schema(cursor, sql, parameters, info)
+        failure = self._try_run(cursor, sql, parameters)
+        if authorizer.refusal and self._reload_virtual_tables():
+            # A virtual table prepares writes to its shadow tables when it is opened. The authorizer refuses those if it
+            # does not know about the table yet.
+            failure = self._try_run(cursor, sql, parameters)
+        if authorizer.refusal and info.kind is StatementKind.READ:  # a function in the query has tried to write
+            self._run_as_schema_change(cursor, sql, parameters, info)
         elif failure is not None:
             self._writer.fail(failure, info)
         self._after_read(sql, parameters, info)
 
-    def _after_read(self, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _after_read(self, sql: str, parameters: Parameters, info: StatementInfo) -> None:
+        """Add a query to the read set, and keep track of PRAGMA defer_foreign_keys."""
         transaction = self.transaction
         is_in_transaction = transaction.state is not State.IDLE
         if info.kind is not StatementKind.READ:  # a PRAGMA
@@ -260,7 +267,10 @@ class ProposingInterceptor(StatementInterceptor):
             transaction.sqlite.defers_foreign_keys = False
 
     def _marks_of_query(self, info: StatementInfo, lease: Lease) -> int:
-        """See freshness.ReadTables. A function of the application or of an extension may read any table."""
+        """Return the tables that a query may read, as bits (raft/server/table_marks.py; rule: read leases).
+
+        A function of the application or of an extension may read any table.
+        """
         connection = self.transaction.connection
         calls_code = connection.has_extensions or not connection.function_names.isdisjoint(info.names)
         if calls_code or info.kind is not StatementKind.READ:
@@ -268,7 +278,8 @@ class ProposingInterceptor(StatementInterceptor):
         with self.transaction.internal():
             return self._read_tables.marks(info.names)
 
-    def _failure_of(self, cursor: GuardedCursor, sql: str, parameters: Any) -> sqlite3.Error | None:
+    def _try_run(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> sqlite3.Error | None:
+        """Run the statement, and return its error instead of raising it."""
         self.transaction.authorizer.refusal = ""
         try:
             cursor.run(sql, parameters)
@@ -276,7 +287,7 @@ class ProposingInterceptor(StatementInterceptor):
             return error
         return None
 
-    def _learn_virtual_tables(self) -> bool:
+    def _reload_virtual_tables(self) -> bool:
         """Reload the virtual tables for the authorizer, and return whether they have changed."""
         transaction = self.transaction
         known = transaction.authorizer.virtual_tables
@@ -286,11 +297,15 @@ class ProposingInterceptor(StatementInterceptor):
             )
         return transaction.authorizer.virtual_tables != known
 
-    def _write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def _write(
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+    ) -> None:
         self._writer.write(cursor, parameter_sets, info, is_many=is_many)
         self.transaction.connection.counted_changes += self._writer.changed_rows
 
-    def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _run_as_schema_change(
+        self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo
+    ) -> None:
         """Run the statement under the schema lock."""
         transaction, cluster_lock = self.transaction, self.transaction.cluster_lock
         transaction.raise_if_dead()
@@ -315,7 +330,7 @@ class ApplyingInterceptor(StatementInterceptor):
     """
 
     def must_reconnect(self) -> bool:
-        return False  # the node must notice that its file is gone, which it does at its next write
+        return False  # reconnecting would hide the loss from the node, whose next write raises DatabaseReplaced
 
     def _is_in_node(self) -> bool:
         return True
@@ -327,11 +342,13 @@ class ApplyingInterceptor(StatementInterceptor):
         transaction.lock.outside_sqlite(transaction.write_lock.take)
         transaction.start_capturing()
 
-    def _read(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _read(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
         with self.transaction.internal():
             cursor.run(sql, parameters)
 
-    def _write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def _write(
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+    ) -> None:
         transaction = self.transaction
         transaction.raise_if_dead()
         is_autocommit = transaction.in_autocommit
@@ -345,18 +362,21 @@ class ApplyingInterceptor(StatementInterceptor):
             if is_autocommit:
                 transaction.rollback()
 
-    def _schema(self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo) -> None:
+    def _run_as_schema_change(
+        self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo
+    ) -> None:
         transaction = self.transaction
         transaction.raise_if_dead()
-        if transaction.state is State.IDLE:  # the state machine's own preparations
+        if transaction.state is State.IDLE:
+            # Outside a transaction, only the state machine may change the schema, as when it sets up its connection.
             if is_applying():
                 raise NotReplicable(_ENDS_TRANSACTION)
             self._read(cursor, sql, parameters, info)
             return
         if transaction.state is not State.WRITING:
             self._begin(info)
-        # The transaction holds other entries too, so a refusal must undo only this statement. The savepoint is released
-        # with that of the command, or with the transaction.
+        # The transaction holds other entries too, so a refusal must undo only this statement. The savepoint needs no
+        # RELEASE, because it ends with the command's own savepoint or with the transaction.
         name = "raftlog_statement"
         transaction.savepoint(StatementKind.SAVEPOINT, name)
         self._writer.replay(
@@ -366,7 +386,8 @@ class ApplyingInterceptor(StatementInterceptor):
     def commit(self) -> None:
         transaction = self.transaction
         with transaction.lock:
-            # A COMMIT in a command would split its batch, and the rows of a hook would be committed on one host only.
+            # A command must never commit, because that would split its batch. Other code that runs while the log is
+            # applied, such as a hook, must not commit changed rows, because only this host would have them.
             is_forbidden = is_applying() if transaction.capture.sink.changes else runs_command()
             if is_forbidden:
                 raise NotReplicable(_ENDS_TRANSACTION)

@@ -1,8 +1,8 @@
 """SQLite's own transaction, on which the application's (transaction.py) runs.
 
 One transaction of the application can span several of SQLite's. Its first write replaces the read transaction with a
-write transaction on the latest state, and a pause ends that and begins another. The last one is rolled back too, once
-its changes are in a write set.
+write transaction on the latest state, and a pause rolls that back, to begin another when it resumes. The last write
+transaction is rolled back too, once its changes are in a write set.
 
 Nothing here waits for a lock or for the log. Callers hold the connection's lock.
 """
@@ -64,7 +64,7 @@ class SQLiteTransaction:
     def begin_writing(self, *, has_read: bool, is_redo: bool) -> None:
         """Replace any read transaction with a write transaction. The caller holds the host's write lock.
 
-        Raises TransactionConflict if the application `has_read` in the old one, and any of that has changed.
+        Raises TransactionConflict if the application `has_read` rows in the read transaction that have changed since.
         """
         with self._internal:
             old_index, old_cluster_id = 0, ""
@@ -103,7 +103,8 @@ class SQLiteTransaction:
                 if self.is_open and self._database.pragma("foreign_keys"):
                     self._capture.check_foreign_keys()
             except IntegrityError:
-                # The transaction may continue, and has learned that a row is missing from some table.
+                # The application may catch the error and continue. It has then learned that a row is missing, which
+                # counts as a read, but the table is not known here.
                 self._dependencies.read_set.add_all_tables()
                 raise
 

@@ -105,8 +105,8 @@ class Transaction(BaseTransaction):
 
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
         self.is_immediate = False
-        # Whether it has also had the cluster's write lock since then. Its entry is rejected if any row has changed, and
-        # it is never paused or moved to a later state, so nothing needs to know what it has read.
+        # Whether the transaction has held the cluster's write lock since such a BEGIN. It then records no read set,
+        # because its entry is rejected if any row at all has changed, and it is never paused or moved to a later state.
         self._is_sole_writer = False
         # Set whenever an entry is proposed. autocommit.py clears it before each attempt.
         self.has_proposed = False
@@ -127,7 +127,7 @@ class Transaction(BaseTransaction):
     # Beginning and reading
 
     def begin(self, *, is_immediate: bool) -> None:
-        """Begin an application's transaction. Raises like start_writing(), in which case there is none."""
+        """Begin an application's transaction. Raises like start_writing(), and then leaves no transaction open."""
         self.state = State.BEGUN
         self.is_immediate = is_immediate
         self.starts_work = True
@@ -135,16 +135,16 @@ class Transaction(BaseTransaction):
             work.transactions += 1
         try:
             if is_immediate:
-                self._wait(self.cluster_lock.take)
+                self._wait_for_lock(self.cluster_lock.take)
                 held = self.cluster_lock.held
                 self._is_sole_writer = held is not None and not held.claim.is_schema_lock
                 self.dependencies.read_set.is_recording = not self._is_sole_writer
                 self.start_writing()
             elif work is not None and work.retries_under_lock:
-                # A retry locks before it reads, so that it cannot conflict again. SQLite would not report "database
-                # is locked" at a deferred BEGIN, so a timeout is left to the first write.
+                # A retry locks before it reads, so that it cannot conflict again. SQLite never reports "database is
+                # locked" at a deferred BEGIN, so after a timeout here, the first write waits for the lock again.
                 with suppress(DatabaseLocked):
-                    self._wait(self.cluster_lock.take)
+                    self._wait_for_lock(self.cluster_lock.take)
         except BaseException:
             self._abandon()
             raise
@@ -159,7 +159,7 @@ class Transaction(BaseTransaction):
         self.state = State.OPEN
         self.savepoints.recreate()
 
-    def _is_fresh_anyway(self) -> bool:
+    def _is_fresh_by_lock(self) -> bool:
         held = self.cluster_lock.held
         return held is not None and held.is_fresh and not held.loss
 
@@ -182,8 +182,8 @@ class Transaction(BaseTransaction):
                 self._abort_if_open(loss)
                 raise
         if self.state is State.PAUSED:
-            if self.hold_watch.is_slow and not is_commit:
-                self._wait(self.cluster_lock.take)
+            if self.hold_watch.is_slow and not is_commit:  # without the lock, it would only be paused again
+                self._wait_for_lock(self.cluster_lock.take)
             self.resume()
         if self.pausing.has_resumed and info is not None and info.asks_about_last_statement:
             # SQLite would describe the last statement of the redo instead of the application's.
@@ -202,9 +202,11 @@ class Transaction(BaseTransaction):
             self.starts_work = True
         self.read_ahead()
         self.file.check()
-        self._wait(self.cluster_lock.before_write, statement_attempt)
-        # A single statement without the lock need not wait, because autocommit.py repeats it if it was outdated.
-        if self.cluster_lock.held or not statement_attempt:
+        self._wait_for_lock(self.cluster_lock.before_write, statement_attempt)
+        # An optimistic statement in autocommit mode need not wait until this host is up to date. If it has seen old
+        # rows, either its entry conflicts or it has none, and autocommit.py repeats it in both cases.
+        is_single_statement = statement_attempt > 0
+        if self.cluster_lock.held or not is_single_statement:
             self._wait_before_writing()
         self._take_hosts_write_lock()
         self.start_capturing()
@@ -213,10 +215,11 @@ class Transaction(BaseTransaction):
     def _wait_before_writing(self) -> None:
         """Wait until this host is up to date.
 
-        A holder of the cluster's write lock does not rely on a read lease. If its writes changed nothing, it would have
-        no entry, so certification could not detect a lease that a wrong clock has prolonged.
+        A holder of the cluster's write lock takes a read index instead of relying on a read lease. With a wrong clock,
+        a lease can allow a stale read. If the transaction then changed nothing, it would have no entry, so
+        certification could not detect that.
         """
-        if self.cluster_lock.held is not None and not self._is_fresh_anyway():
+        if self.cluster_lock.held is not None and not self._is_fresh_by_lock():
             self._take_read_index()
         elif self.state is State.BEGUN:
             self.wait_until_fresh(writes=True)
@@ -229,14 +232,15 @@ class Transaction(BaseTransaction):
             raise TransactionNotProposed(f"nothing was done: {error}") from error
 
     def _take_hosts_write_lock(self) -> None:
+        """An optimistic transaction waits only briefly, and then takes the cluster's write lock before trying again."""
         timeout = self.lock_timeout()
         if self.cluster_lock.is_optimistic:
-            if self._wait(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
+            if self._wait_for_lock(self.write_lock.take, min(timeout, OPTIMISTIC_WAIT)):
                 return
-            self._wait(self.cluster_lock.take)
+            self._wait_for_lock(self.cluster_lock.take)
             self._wait_before_writing()
         timeout = max(timeout, self.log.timeout)  # the node may be applying entries
-        if not self._wait(self.write_lock.take, timeout, skip_queue=True):
+        if not self._wait_for_lock(self.write_lock.take, timeout, skip_queue=True):
             raise locked("another connection on this host is writing", timeout)
 
     def _watch_hosts_write_lock(self) -> None:
@@ -262,8 +266,9 @@ class Transaction(BaseTransaction):
         if self.state is State.WRITING:
             if not self.cluster_lock.is_optimistic:
                 return
-            self.pause()  # the lock is granted only once this host has applied the log
-        self._wait(self.cluster_lock.take, is_schema_lock=is_schema_lock)
+            # The cluster's lock is granted only once this host has applied the log, which needs the host's lock.
+            self.pause()
+        self._wait_for_lock(self.cluster_lock.take, is_schema_lock=is_schema_lock)
         if self.state is State.PAUSED:
             self.resume()
         else:
@@ -282,7 +287,7 @@ class Transaction(BaseTransaction):
         """Return the seconds to wait for another holder of the write lock."""
         return self.database.pragma("busy_timeout") / 1000
 
-    def _wait(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
+    def _wait_for_lock(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
         """Call a function that waits for a lock."""
         self.lock_timeout()  # cache the PRAGMA now, because `function` may need it but must not use SQLite
         return self.lock.outside_sqlite(function, *arguments, **keywords)
@@ -302,7 +307,8 @@ class Transaction(BaseTransaction):
             self._rollback_to(change_count)
 
     def _rollback_to(self, change_count: int) -> None:
-        # Neither a sole writer nor a command, which the log has already ordered, is certified by its reads.
+        # The application may have learned something from the undone changes, so they count as reads. A sole writer
+        # needs no read set, and neither does a command, which the log has already ordered.
         if not (self._is_sole_writer or self.cluster_lock.is_exempt):
             self.dependencies.record_undone(change_count)
         self.capture.sink.truncate(change_count)
@@ -390,7 +396,7 @@ class Transaction(BaseTransaction):
                 return super().apply_result_of(write_set, body)
             except WriteLockHeld as refusal:
                 holder = str(refusal)
-            self._wait(self.cluster_lock.take_to_commit, holder)
+            self._wait_for_lock(self.cluster_lock.take_to_commit, holder)
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         self.has_proposed = True
@@ -398,6 +404,7 @@ class Transaction(BaseTransaction):
         return self.lock.outside_sqlite(self.log.commit, write_set, body, self.applier, self.cluster_lock.held)
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
+        """Report a conflict as WriteLockLost if the cluster's write lock should have prevented it."""
         error = super()._refused(apply_result)
         is_conflict = apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED)
         return lost(apply_result.reason) if is_conflict and self.cluster_lock.rules_out_conflicts else error
@@ -477,8 +484,9 @@ class Transaction(BaseTransaction):
     def _certify_locally(self) -> None:
         """Raise TransactionConflict if a transaction whose writes changed nothing saw outdated rows.
 
-        Its snapshot may be stale, because the site allows that or because a wrong clock has prolonged a lease. An
-        UPDATE that restores a row's earlier value would then be acknowledged and lost (rule: read leases).
+        Such a transaction has no entry to certify. Its snapshot may lack a row's latest value, because the site allows
+        stale reads or because a wrong clock has prolonged a lease. An UPDATE back to the earlier value would then
+        change nothing here, and be acknowledged but lost (rule: read leases).
         """
         self.pause()
         self._take_read_index()
@@ -491,7 +499,7 @@ class Transaction(BaseTransaction):
         return self.in_autocommit and not self.file.is_same()
 
     def fetch_cluster_status(self) -> NodeStatus | None:
-        """Return the status of this host's node, or None if that does not respond."""
+        """Return the status of this host's node, or None if the node does not respond."""
         try:
             return self.lock.outside_sqlite(fetch_status, load_settings())
         except (RaftlogError, OSError):

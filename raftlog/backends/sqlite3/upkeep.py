@@ -19,7 +19,7 @@ from raftlog.apply.transactions.write_set import Statistics
 from raftlog.backends.sqlite3.apply.statistics import read_statistics
 from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
-from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.write_lock import locked
@@ -45,7 +45,13 @@ _optimizes_from = -inf  # monotonic seconds; any thread may set it
 
 
 def run(
-    transaction: Transaction, alias: str, cursor: GuardedCursor, info: StatementInfo, parameters: Any, *, in_node: bool
+    transaction: Transaction,
+    alias: str,
+    cursor: GuardedCursor,
+    info: StatementInfo,
+    parameters: Parameters,
+    *,
+    in_node: bool,
 ) -> None:
     """Run a MAINTENANCE statement. `in_node` is true on the node's own connection, which cannot propose."""
     sql = info.sql
@@ -79,7 +85,7 @@ def run(
     cursor.run("", ())  # leaves the cursor without a result, as the statement itself would
 
 
-def _run_here(transaction: Transaction, cursor: GuardedCursor, sql: str, parameters: Any) -> None:
+def _run_here(transaction: Transaction, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
     with transaction.internal():
         cursor.run(sql, parameters)
         cursor.read_ahead()

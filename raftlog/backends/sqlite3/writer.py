@@ -12,7 +12,7 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from django.db.utils import OperationalError
 from msgspec.structs import replace
@@ -29,7 +29,7 @@ from raftlog.backends.sqlite3.connection.raw import GuardedCursor
 from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
 from raftlog.backends.sqlite3.sql.replayable import as_replay
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
-from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.exceptions.database import NotReplicable
@@ -52,7 +52,9 @@ class Writer:
         self._has_partial_changes = False  # whether the last statement has failed without undoing its changes
         self.changed_rows = 0  # what the last statement adds to Connection.total_changes
 
-    def write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def write(
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+    ) -> None:
         """Run an application's statement once for each set of parameters. `is_many` is true for executemany()."""
         transaction = self._transaction
         transaction.raise_if_dead()
@@ -64,7 +66,9 @@ class Writer:
             transaction.start_writing()
         self._write(cursor, parameter_sets, info, is_many=is_many)
 
-    def _write(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def _write(
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+    ) -> None:
         """Run the statement in a writing transaction, and record what its result depends on."""
         transaction = self._transaction
         start = len(transaction.capture.sink.changes)
@@ -78,7 +82,7 @@ class Writer:
         for parameters in parameter_sets:
             transaction.dependencies.read_set.add(info, parameters)
 
-    def _write_in_autocommit(self, run: Callable[[], None], parameters: Any) -> None:
+    def _write_in_autocommit(self, run: Callable[[], None], parameters: Parameters) -> None:
         """Run a statement in a transaction of its own.
 
         If a trigger stops the statement with RAISE(FAIL), SQLite keeps the changes made so far. As on the stock
@@ -105,7 +109,7 @@ class Writer:
     def capture(
         self,
         cursor: GuardedCursor,
-        parameter_sets: list[Any],
+        parameter_sets: list[Parameters],
         info: StatementInfo,
         *,
         is_many: bool,
@@ -151,7 +155,9 @@ class Writer:
         if transaction.tables_to_check is not None:
             transaction.tables_to_check |= info.writes
 
-    def _execute(self, cursor: GuardedCursor, parameter_sets: list[Any], info: StatementInfo, *, is_many: bool) -> None:
+    def _execute(
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+    ) -> None:
         transaction = self._transaction
         sql = info.sql
         if self._has_no_triggers(info):
@@ -173,7 +179,7 @@ class Writer:
                 cursor.read_ahead()
             self._check_captured(info)
 
-    def _executions(self, info: StatementInfo, parameter_sets: list[Any]) -> Iterator[Any]:
+    def _executions(self, info: StatementInfo, parameter_sets: list[Parameters]) -> Iterator[Parameters]:
         """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
         transaction = self._transaction
         virtual_tables = transaction.capture.schema.virtual_tables
@@ -238,7 +244,7 @@ class Writer:
 
     # Statements that are replicated as SQL
 
-    def _replay_large(self, cursor: GuardedCursor, parameters: Any, info: StatementInfo) -> bool:
+    def _replay_large(self, cursor: GuardedCursor, parameters: Parameters, info: StatementInfo) -> bool:
         """Run a statement that was stopped after many rows, and record it as SQL. Returns False if that is unsafe."""
         transaction = self._transaction
         transaction.write_under_lock()
@@ -277,7 +283,12 @@ class Writer:
         return [key for key in table_schema.foreign_keys if step.operation == INSERT or written & set(key.columns)]
 
     def replay(
-        self, cursor: GuardedCursor, sql: str, parameters: Any, info: StatementInfo, undo: Callable[[Exception], None]
+        self,
+        cursor: GuardedCursor,
+        sql: str,
+        parameters: Parameters,
+        info: StatementInfo,
+        undo: Callable[[Exception], None],
     ) -> None:
         """Run a statement and record it as SQL.
 

@@ -13,12 +13,15 @@ from typing import Any
 
 
 class Callbacks:
-    """The callbacks of one connection. They must not refer to it, for the same reason as RowSink (capture/sink.py)."""
+    """The callbacks of one connection. Like RowSink (capture/sink.py), this must not refer to the connection."""
 
     def __init__(self) -> None:
-        self.depth = 0  # how many blocks of raftlog's own statements are open. The Authorizer counts them
-        self._running_at = -1  # the depth at which the application's statement is running, or -1
-        self._traced = ""  # the last text that SQLite has reported for that statement
+        # How many `with transaction.internal()` blocks are open. The Authorizer counts them.
+        self.depth = 0
+        # The depth at which running() has started the application's statement, or None. A callback at any other depth
+        # is for a statement of raftlog.
+        self._statement_depth: int | None = None
+        self._traced = ""  # the last text that SQLite has reported for the application's statement
         self.authorizer: Callable[..., Any] | None = None
         self.trace: Callable[[str], object] | None = None
         self.progress: Callable[[], Any] | None = None
@@ -31,30 +34,30 @@ class Callbacks:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Wrap the call that passes a statement of the application to SQLite."""
-        before = self._running_at
-        self._running_at = self.depth
+        before = self._statement_depth
+        self._statement_depth = self.depth
         self._traced = ""
         try:
             yield
         finally:
-            self._running_at = before
+            self._statement_depth = before
 
     # Called by SQLite
 
     def on_action(self, *action: Any) -> Any:
-        if self.authorizer is None or self._running_at != self.depth:
+        if self.authorizer is None or self._statement_depth != self.depth:
             return sqlite3.SQLITE_OK
         return self.authorizer(*action)
 
     def on_trace(self, sql: str) -> None:
-        """SQLite reports a statement again for each trigger that it fires, including those that capture its rows."""
-        if self.trace is not None and self._running_at == self.depth and sql != self._traced:
+        """Skip repeats, because SQLite reports a statement again for each trigger, including the capture triggers."""
+        if self.trace is not None and self._statement_depth == self.depth and sql != self._traced:
             self._traced = sql
             self.trace(sql)
 
     def on_progress(self) -> Any:
         # SQLite also makes progress while the application fetches rows, which it does at depth 0, outside running().
-        is_the_applications = self.depth in (0, self._running_at)
+        is_the_applications = self.depth in (0, self._statement_depth)
         return self.progress() if self.progress is not None and is_the_applications else 0
 
     # For the statements that raftlog carries out itself

@@ -39,14 +39,15 @@ class DatabaseFile:
         """Raise DatabaseReplaced if the file has been replaced or removed."""
         if self.is_same():
             return
-        what = "was removed" if self._identify() is None else "was replaced"
+        change = "was removed" if self._identify() is None else "was replaced"
         raise DatabaseReplaced(
-            f"the database file {self.path} {what} while it was open, and nothing was written to the old file. The "
+            f"the database file {self.path} {change} while it was open, and nothing was written to the old file. The "
             "node will rebuild it from its log or its peers, so try again. Never move or copy the file while it "
             "is in use"
         )
 
     def _identify(self) -> tuple[int, int] | None:
+        """Return the device and inode that the path refers to now, or None if there is no such file."""
         try:
             status = os.stat(self.path)
         except OSError:

@@ -12,8 +12,7 @@ import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from operator import call
-from typing import Any, Final, Literal, Protocol
+from typing import Any, Final, Literal, Protocol, TypeVar
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
@@ -22,11 +21,14 @@ from raftlog.backends.sqlite3.connection.callbacks import Callbacks
 from raftlog.backends.sqlite3.connection.db_config import guard_shadow_tables
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.sql.authorizer import Authorizer
+from raftlog.backends.sqlite3.sql.statements import Parameters
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.exceptions.database import NotReplicable
 
+AnyCursor = TypeVar("AnyCursor", bound=sqlite3.Cursor)
+
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
-# The options of setconfig() that change nothing that another host must repeat, or that are replicated with a statement.
+# The options that setconfig() may change. Each either has no effect on other hosts, or is replicated with statements.
 _ALLOWED_OPTIONS: Final = (
     "DQS_DDL",
     "DQS_DML",
@@ -39,8 +41,8 @@ _ALLOWED_OPTIONS: Final = (
     "TRIGGER_EQP",
     "TRUSTED_SCHEMA",
 )
-# The attributes that SQLite and the sqlite3 module use, which Connection hides behind the application's view of them.
-_INHERITED: Final[Any] = vars(sqlite3.Connection)
+# The descriptor of the text_factory that the sqlite3 module really uses. Connection.text_factory hides it.
+_REAL_TEXT_FACTORY: Final[Any] = vars(sqlite3.Connection)["text_factory"]
 
 
 class Interceptor(Protocol):
@@ -48,9 +50,9 @@ class Interceptor(Protocol):
 
     alias: str
 
-    def execute(self, cursor: GuardedCursor, sql: str, parameters: Any) -> None: ...
+    def execute(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None: ...
 
-    def executemany(self, cursor: GuardedCursor, sql: str, parameter_sets: list[Any]) -> None: ...
+    def executemany(self, cursor: GuardedCursor, sql: str, parameter_sets: list[Parameters]) -> None: ...
 
     def reading_directly(self) -> contextlib.AbstractContextManager[None]: ...
 
@@ -72,7 +74,7 @@ class GuardedCursor(sqlite3.Cursor):
     _rows: Iterator[Any] | None = None
     # The error that fail_fetches() recorded, if the rest of the result cannot be fetched.
     _fetch_error: Exception | None = None
-    # The number of rows that raftlog has changed for the statement, or None if this cursor ran it.
+    # The row count of a statement that raftlog has carried out without this cursor, or None if the cursor ran it.
     _rowcount: int | None = None
 
     @property
@@ -101,7 +103,7 @@ class GuardedCursor(sqlite3.Cursor):
             self.connection.interceptor.execute(self, statement.rstrip(";"), ())
         return self
 
-    def run(self, sql: str, parameters: Any) -> None:
+    def run(self, sql: str, parameters: Parameters) -> None:
         """Pass the statement to SQLite, discarding any previous result that was read ahead in the meantime."""
         self.clear()
         if self.connection.callbacks.has_any:
@@ -110,7 +112,7 @@ class GuardedCursor(sqlite3.Cursor):
         else:
             super().execute(sql, parameters)
 
-    def run_many(self, sql: str, parameter_sets: Iterable[Any]) -> None:
+    def run_many(self, sql: str, parameter_sets: Iterable[Parameters]) -> None:
         with self.connection.callbacks.running():
             super().executemany(sql, parameter_sets)
 
@@ -145,6 +147,7 @@ class GuardedCursor(sqlite3.Cursor):
             self._fetch_error = error
 
     def _fetch(self, from_sqlite: Callable[..., Any], from_rows: Callable[..., Any], *arguments: Any) -> Any:
+        """Call `from_sqlite` or, if the result has been read ahead, `from_rows` with the remaining rows."""
         if self._rows is None:
             with self.connection.lock:
                 if self._fetch_error is not None:
@@ -154,15 +157,18 @@ class GuardedCursor(sqlite3.Cursor):
         return from_rows(self._rows, *arguments)
 
     def _with_text_factory(self, fetch: Callable[..., Any], *arguments: Any) -> Any:
-        """The sqlite3 module has one text_factory for all cursors of a connection, and raftlog's own need `str`."""
+        """Apply the application's text_factory during this fetch only.
+
+        The sqlite3 module has one text_factory for all cursors of a connection, and raftlog's own cursors need `str`.
+        """
         connection = self.connection
         if connection.text_factory is str:
             return fetch(*arguments)
-        _INHERITED["text_factory"].__set__(connection, connection.text_factory)
+        _REAL_TEXT_FACTORY.__set__(connection, connection.text_factory)
         try:
             return fetch(*arguments)
         finally:
-            _INHERITED["text_factory"].__set__(connection, str)
+            _REAL_TEXT_FACTORY.__set__(connection, str)
 
     def close(self) -> None:
         with self.connection.lock:
@@ -224,8 +230,10 @@ def _extension_loader(method_name: str) -> Callable[..., Any]:
     return method
 
 
-def _alive(references: Iterable[weakref.ref[Any]]) -> Iterator[Any]:
-    return filter(None, map(call, references))
+def _alive(references: Iterable[weakref.ref[AnyCursor]]) -> Iterator[AnyCursor]:
+    for reference in references:
+        if (cursor := reference()) is not None:
+            yield cursor
 
 
 class Connection(sqlite3.Connection):
@@ -247,7 +255,7 @@ class Connection(sqlite3.Connection):
         # The application's own functions, in lower case, and whether an extension may have added others.
         self.function_names: set[str] = set()
         self.has_extensions = False
-        self.counted_changes = 0  # see total_changes. The interceptor adds to it
+        self.counted_changes = 0  # the value of total_changes, which the interceptor increases
         self._isolation_level: str | None = None
         self._has_limits = False  # whether setlimit() has been called
         self._is_closed = False
@@ -268,7 +276,7 @@ class Connection(sqlite3.Connection):
         # The application may have a cursor class of its own. Only raftlog's statements bypass the interceptor.
         is_subclass = isinstance(factory, type) and factory is not sqlite3.Cursor
         if is_subclass and not factory.__module__.startswith("raftlog."):
-            factory = guarded_cursor(factory, lambda own: GuardedCursor)
+            factory = guarded_cursor(factory, lambda _: GuardedCursor)
         cursor = super().cursor(factory)
         cursors = self._application_cursors if isinstance(cursor, GuardedCursor) else self._internal_cursors
         cursors.add(weakref.ref(cursor, cursors.discard))
@@ -308,7 +316,8 @@ class Connection(sqlite3.Connection):
     def executescript(self, script: str) -> Any:
         return self.cursor().executescript(script)
 
-    # SQLite's own transaction begins later than the application's, and is rolled back in a pause and before a commit.
+    # These properties describe the application's transaction. SQLite's own begins later, and is rolled back during a
+    # pause and before a commit.
 
     @property
     def in_transaction(self) -> bool:
@@ -321,6 +330,7 @@ class Connection(sqlite3.Connection):
 
     @property
     def changes_in_sqlite(self) -> int:
+        """SQLite's own count, which includes the rows that raftlog itself has written on this connection."""
         return super().total_changes
 
     @property  # type: ignore[override]
@@ -373,7 +383,7 @@ class Connection(sqlite3.Connection):
 
     @property
     def must_run_statements(self) -> bool:
-        """Whether a statement may have an effect that only SQLite can tell, which rules out the insert fast path."""
+        """Whether the application has set a limit or callback, which the insert fast path would bypass."""
         return self._has_limits or self.callbacks.has_any
 
     if sys.version_info >= (3, 12):
@@ -427,7 +437,7 @@ class Connection(sqlite3.Connection):
             return blob
 
     def refuse_open_blob(self) -> None:
-        """Called before a write. An open blob pins a snapshot, in which the connection would not find its commit."""
+        """Called before a write. An open blob pins a snapshot, so the connection would not see its own commit."""
         for blob in self._blobs or ():
             try:
                 blob.tell()

@@ -30,7 +30,7 @@ _IGNORED_PRAGMAS: Final = frozenset(
         "wal_checkpoint",
     }
 )
-_ACTIONS: Final = ("incremental_vacuum", "optimize", "wal_checkpoint")  # these write even without a value
+_WRITING_PRAGMAS: Final = ("incremental_vacuum", "optimize", "wal_checkpoint")  # these write even without a value
 
 
 class SideConnection(sqlite3.Connection):
@@ -51,7 +51,7 @@ class SideConnection(sqlite3.Connection):
             if pragma == "journal_mode" and value is not None:
                 is_ignored = keeps_mode or value.lower() != "wal"
             else:
-                is_ignored = pragma in _IGNORED_PRAGMAS and (value is not None or pragma in _ACTIONS)
+                is_ignored = pragma in _IGNORED_PRAGMAS and (value is not None or pragma in _WRITING_PRAGMAS)
             return sqlite3.SQLITE_IGNORE if is_ignored else sqlite3.SQLITE_OK
 
         self.set_authorizer(authorize)
@@ -64,8 +64,9 @@ def file_uri(name: str | Path, mode: str) -> str:
 
 def connect(alias: str, name: str | Path, mode: str) -> sqlite3.Connection:
     """Connect to the file `name` in autocommit mode, set up like `DATABASES[alias]`. Raises sqlite3.Error."""
-    project: Any = connections[alias]
-    backend = type(project)(copy.copy(project.settings_dict), alias)
+    original: Any = connections[alias]
+    backend_class = type(original)
+    backend = backend_class(copy.copy(original.settings_dict), alias)
     overrides = {
         "database": file_uri(name, mode),
         "factory": SideConnection,
@@ -74,20 +75,20 @@ def connect(alias: str, name: str | Path, mode: str) -> sqlite3.Connection:
     }
     raw: sqlite3.Connection = backend.get_new_connection(backend.get_connection_params() | overrides)
     # Receivers get Django's own wrapper, whose cursors do not go through the log.
-    stock: Any = next(each for each in type(project).__mro__ if each.__module__.startswith("django."))
-    wrapper = stock(backend.settings_dict, alias)
+    stock_class: Any = next(base for base in backend_class.__mro__ if base.__module__.startswith("django."))
+    wrapper = stock_class(backend.settings_dict, alias)
     wrapper.connection = raw
     wrapper.autocommit = True
     connections[alias] = wrapper  # for receivers that use django.db.connection instead of their argument
     try:
-        connection_created.send(sender=type(project), connection=wrapper)
+        connection_created.send(sender=backend_class, connection=wrapper)
     except BaseException as error:
         raw.close()
         if isinstance(error.__cause__, sqlite3.Error):  # callers expect the driver's exceptions, not Django's
             raise error.__cause__ from None
         raise
     finally:
-        connections[alias] = project
+        connections[alias] = original
     raw.set_authorizer(None)
     raw.row_factory = None
     raw.text_factory = str

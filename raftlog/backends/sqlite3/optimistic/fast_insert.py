@@ -15,7 +15,7 @@ import math
 import re
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 
 from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
@@ -24,6 +24,7 @@ from raftlog.backends.sqlite3.apply.references import has_row
 from raftlog.backends.sqlite3.autocommit import has_large_values
 from raftlog.backends.sqlite3.schema.columns import affinity, is_integer
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
+from raftlog.backends.sqlite3.sql.statements import Parameters
 from raftlog.backends.sqlite3.transaction import Transaction
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
@@ -97,7 +98,7 @@ class FastInsert:
         self._version = -1
         self._tables: dict[str, PredictableTable | None] = {}
 
-    def add(self, sql: str, parameters: Sequence[Any]) -> list[int] | None:
+    def add(self, sql: str, parameters: Parameters) -> list[int] | None:
         """Add the rows of the announced statement and return their keys, or None if it must run as usual.
 
         Raises DatabaseLocked, TransactionNotProposed or TransactionOutcomeUnknown.
@@ -106,6 +107,7 @@ class FastInsert:
         if insert is None or sql != insert.sql or len(parameters) != insert.row_count * len(insert.columns):
             return None
         self.announced = None
+        parameters = cast("Sequence[Any]", parameters)  # the compiler's statement has positional parameters
         if not self._may_skip_run(parameters):
             return None
         with transaction.internal():

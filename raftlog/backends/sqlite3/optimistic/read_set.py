@@ -18,7 +18,7 @@ from raftlog.apply.transactions.write_set import Captured
 from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.optimistic.lookups import StatementReads, find_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.backends.sqlite3.sql.statements import EVERYTHING, StatementInfo
+from raftlog.backends.sqlite3.sql.statements import EVERYTHING, Parameters, StatementInfo
 from raftlog.sql.statements import StatementKind
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
@@ -65,21 +65,21 @@ class ReadSet:
         self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         # Executions not yet analysed: (statement, parameters).
-        self._pending: list[tuple[StatementInfo, Any]] = []
+        self._pending: list[tuple[StatementInfo, Parameters]] = []
         self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
-        self._deferred: dict[str, list[tuple[StatementInfo, Any]]] = {}  # by table; see defer()
+        self._deferred: dict[str, list[tuple[StatementInfo, Parameters]]] = {}  # by table; see defer()
 
     def __bool__(self) -> bool:
         return bool(self._pending or self._reads.tables or self._reads.rows)
 
-    def defer(self, table: str, info: StatementInfo, parameters: Any) -> None:
+    def defer(self, table: str, info: StatementInfo, parameters: Parameters) -> None:
         """Record an addition that changes an indexed column. It counts as a read once its table is read.
 
         A later query could find the row by its new value, which a concurrent change of the row has not versioned.
         """
         self._deferred.setdefault(table, []).append((info, parameters))
 
-    def add(self, info: StatementInfo, parameters: Any) -> None:
+    def add(self, info: StatementInfo, parameters: Parameters) -> None:
         if not self.is_recording:
             return
         if self._deferred:
@@ -106,7 +106,9 @@ class ReadSet:
         self._analyse(follows_joins=True)
         return self._reads
 
-    def read_by(self, info: StatementInfo, parameters: Any, *, follows_joins: bool = False) -> StatementReads | None:
+    def read_by(
+        self, info: StatementInfo, parameters: Parameters, *, follows_joins: bool = False
+    ) -> StatementReads | None:
         """Return what a statement reads by its own text, or None if it cannot be analysed. It need not have run.
 
         This leaves out what its triggers and foreign key actions read.
@@ -124,7 +126,7 @@ class ReadSet:
             self._reads.bound_memory()
             self._reads.tables = self._replicated(self._reads.tables)
 
-    def _all_read_by(self, info: StatementInfo, parameters: Any, follows_joins: bool) -> StatementReads:
+    def _all_read_by(self, info: StatementInfo, parameters: Parameters, follows_joins: bool) -> StatementReads:
         implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
         found = None
         if info.prepared and not info.adds_rows_only:
@@ -136,7 +138,7 @@ class ReadSet:
         found.tables.update(others, implied, info.trigger_reads)
         return found
 
-    def _depends_on_all_rows(self, info: StatementInfo, parameters: Any, name: str) -> bool:
+    def _depends_on_all_rows(self, info: StatementInfo, parameters: Parameters, name: str) -> bool:
         """Return whether writing to this table counts as reading it, although SQLite reports no read."""
         table_schema = self._schema.find(name)
         if table_schema is None:

@@ -8,7 +8,7 @@ or if there are few (rule: the origin's rows).
 from __future__ import annotations
 
 import sqlite3
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.altered import KeptTable
@@ -20,7 +20,7 @@ from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.replayable import copies_only
-from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
 
 
 class _StoredTable(NamedTuple):
@@ -71,7 +71,7 @@ class AlteredTables:
             self._before = self._applier.schema.definitions()
         self._tables = self._read_tables()
 
-    def after_statement(self, sql: str, parameters: Any, info: StatementInfo) -> set[str]:
+    def after_statement(self, sql: str, parameters: Parameters, info: StatementInfo) -> set[str]:
         """Record a schema statement's effects, and return the tables in which it may have broken references."""
         before, after = self._tables, self._read_tables()
         # The tables that rows were written into, and those whose columns were changed in place.
@@ -89,7 +89,7 @@ class AlteredTables:
             to_check |= redefined
         return to_check
 
-    def _computes(self, sql: str, parameters: Any, info: StatementInfo) -> bool:
+    def _computes(self, sql: str, parameters: Parameters, info: StatementInfo) -> bool:
         """Return whether the statement may give existing rows values that differ between hosts."""
         if info.may_be_large and info.word == "INSERT":
             return not copies_only(self._cursor, self._capture.schema, sql, parameters, info.declared_target())

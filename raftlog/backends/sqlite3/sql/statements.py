@@ -33,6 +33,9 @@ _ABOUT_LAST_STATEMENT: Final = re.compile(r"\b(?:last_insert_rowid|changes)\s*\(
 DEFAULT_MASK: Final = 0xFFFE  # of PRAGMA optimize
 EVERYTHING: Final = "*"  # in place of a table's name, for all tables
 
+# The parameters of one execution of a statement, by position or by name, as the application has passed them.
+Parameters = Sequence[Any] | Mapping[str, Any]
+
 
 @dataclass(slots=True)
 class StatementInfo:
@@ -69,7 +72,7 @@ class StatementInfo:
         """Return `target` as the schema spells it, or "" if the authorizer has not reported a write to it."""
         return next((name for name in self.writes if name.lower() == self.target), "")
 
-    def may_omit(self, column: str, parameters: Any) -> bool:
+    def may_omit(self, column: str, parameters: Parameters) -> bool:
         """Return whether an INSERT may leave the value of this column to SQLite."""
         values = parameters.values() if isinstance(parameters, Mapping) else parameters
         is_unlisted = bool(self.columns) and column not in self.columns
