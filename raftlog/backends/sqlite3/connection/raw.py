@@ -12,7 +12,8 @@ import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any, Final, Literal, Protocol, TypeVar
+from operator import call
+from typing import Any, Final, Literal, Protocol
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
@@ -24,8 +25,6 @@ from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.backends.sqlite3.sql.statements import Parameters
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.exceptions.database import NotReplicable
-
-AnyCursor = TypeVar("AnyCursor", bound=sqlite3.Cursor)
 
 _ISOLATION_LEVELS: Final = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 # The options that setconfig() may change. Each either has no effect on other hosts, or is replicated with statements.
@@ -230,10 +229,9 @@ def _extension_loader(method_name: str) -> Callable[..., Any]:
     return method
 
 
-def _alive(references: Iterable[weakref.ref[AnyCursor]]) -> Iterator[AnyCursor]:
-    for reference in references:
-        if (cursor := reference()) is not None:
-            yield cursor
+def _alive(references: Iterable[weakref.ref[Any]]) -> Iterator[Any]:
+    """Return the objects that have not been garbage collected."""
+    return filter(None, map(call, references))
 
 
 class Connection(sqlite3.Connection):

@@ -4,7 +4,7 @@ A transaction runs *optimistically*, without the lock, only if raftlog would ret
 statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
 does a retry.
 
-The lock is taken when SQLite would take its own write lock: at BEGIN IMMEDIATE, or at the first write. Only a retry
+The lock is taken when SQLite would take its own write lock: at BEGIN IMMEDIATE, or at the first write. A retry
 takes it earlier, before it reads, so that it cannot conflict again. A schema change holds the lock across any number of
 transactions, in which case it is called the *schema lock*. PostgreSQL uses the locks of the primary's server instead.
 """

@@ -64,8 +64,8 @@ class WriteLock:
     def take(self, timeout: float = inf, *, skip_queue: bool = False) -> bool:
         """Wait for the write lock, and return whether this connection got it within `timeout` seconds.
 
-        A wait in the queue cannot time out, so a caller that needs the timeout, or that may keep the lock for long and
-        would hold up the queue, passes `skip_queue`. The node's connection always waits without a limit.
+        A wait in the queue cannot time out. A connection that may keep the lock for long therefore passes `skip_queue`,
+        so that no other writer is stuck there behind it. The node's connection always waits without a limit.
         """
         if self.held:
             return True
