@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftlog.apply.transactions.certify import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import Addition, is_same
@@ -13,10 +13,14 @@ from raftlog.backends.sqlite3.schema.columns import is_integer
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 
 
-def evaluate_addition(
-    cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition
-) -> Iterator[tuple[Any, list[int], list[Any]]]:
-    """Yield the old image, the changed columns and their new values for each row of an addition. Raises Refused."""
+class RowUpdate(NamedTuple):
+    old_image: tuple[Any, ...]
+    changed: list[int]  # the positions of the columns that get a different value
+    values: list[Any]  # the new values of those columns
+
+
+def evaluate_addition(cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition) -> Iterator[RowUpdate]:
+    """Yield the update for each row that an addition matches, without writing it. Raises Refused."""
     positions = table_schema.positions
     for old in _matching_rows(cursor, table_schema, step):
         new = {positions[column]: value for column, value in step.assigned.items()}
@@ -26,10 +30,10 @@ def evaluate_addition(
                 raise Refused(ApplyStatus.CONFLICT, f"an addition to {step.table}.{column} no longer gives an integer")
             new[positions[column]] = value + amount
         changed = sorted(position for position, value in new.items() if not is_same(old[position], value))
-        yield old, changed, [new[position] for position in changed]
+        yield RowUpdate(old, changed, [new[position] for position in changed])
 
 
-def _matching_rows(cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition) -> list[Any]:
+def _matching_rows(cursor: sqlite3.Cursor, table_schema: SQLiteTable, step: Addition) -> list[tuple[Any, ...]]:
     where = f"WHERE {step.where}" if step.where else ""
     sql = f"{table_schema.select()} {where} LIMIT {step.count + 1}"
     if step.count > 1:  # the order must not depend on the query plan

@@ -54,7 +54,10 @@ class TransactionApplier(BaseApplier):
         super().__init__(cursor, schema, TableRows(connection, schema), Versions(cursor))
 
     def make_tables(self) -> None:
-        """Create the version tables atomically, because other code checks for only one. Call outside a transaction."""
+        """Create the version tables. Call this outside a transaction.
+
+        They are created in one transaction, because DatabaseState.tables_exist() checks for only one of them.
+        """
         with self.transaction():
             self.create_tables(lambda: scan(self.connection, self.schema))
 
@@ -67,7 +70,7 @@ class TransactionApplier(BaseApplier):
         """Update versions and fingerprints for the rows that a command has changed through this connection."""
         self.versions.open()
         entry = self.new_entry(index, WriteSet.of_steps([]))
-        has_statements = entry.captured(changes, table_schemas)
+        has_statements = entry.add_captured(changes, table_schemas)
         entry.record()
         if has_statements:
             self.prepare()
@@ -118,8 +121,9 @@ class TransactionApplier(BaseApplier):
     def enforcement(self, write_set: WriteSet, enforced: int) -> Enforcement:
         """Return what an entry needs on a connection whose PRAGMA foreign_keys is `enforced`.
 
-        Schema statements need the value that they originally ran under. When rows are applied, SQLite must not take any
-        foreign key action of its own, which it never does for plain foreign keys.
+        Schema statements need the value that they ran under on the origin. Other entries already contain the effects of
+        foreign key actions such as ON DELETE CASCADE, which SQLite must not repeat. Foreign keys can therefore stay on
+        only if they are all *plain*: deferred, and without an action.
         """
         if write_set.is_schema:
             return Enforcement(0 if write_set.foreign_keys_off else 1, can_share_transaction=False)

@@ -45,8 +45,7 @@ class ApplyPort(TransactionPort):
         super().__init__(transaction)
         self._data_version = -1  # PRAGMA data_version at the last was_changed_elsewhere(), or -1
         self._releases_at = 0.0  # when release_space() next checks the files
-        # Whether short_transaction() is open.
-        self._is_short = False
+        self._is_in_short_transaction = False
         self._previous_interceptor = transaction.connection.interceptor
         transaction.connection.interceptor = ApplyingInterceptor(transaction, self._previous_interceptor.alias)
         transaction.cluster_lock.is_exempt = True
@@ -91,10 +90,10 @@ class ApplyPort(TransactionPort):
                 transaction.applier.transaction(),
                 transaction.applier.schema.fixed(),
             ):
-                self._is_short = True
+                self._is_in_short_transaction = True
                 yield self._own_cursor
         finally:
-            self._is_short = False
+            self._is_in_short_transaction = False
             transaction.write_lock.release()
 
     @contextlib.contextmanager
@@ -112,7 +111,7 @@ class ApplyPort(TransactionPort):
 
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         self._transaction.applier.log_time = log_time
-        if self._is_short:  # short_transaction() has prepared the connection
+        if self._is_in_short_transaction:  # short_transaction() has prepared the connection
             return self._apply(index, decode_write_set(body), mode)
         with self._transaction.internal(), self._transaction.capture.sink.muting():
             return self._apply(index, decode_write_set(body), mode)
@@ -123,6 +122,7 @@ class ApplyPort(TransactionPort):
             raise RetryBatch(Mode.SINGLE)  # PRAGMA foreign_keys cannot change inside a transaction
         if mode is not Mode.SINGLE or not write_set.needs_own_transaction:
             return transaction.applier.apply(index, write_set, mode)
+        # The savepoint restores the dropped triggers if the entry is refused.
         transaction.cursor.execute("SAVEPOINT raftlog_triggers")
         self._drop_triggers()
         apply_result = transaction.applier.apply(index, write_set)
@@ -151,9 +151,9 @@ class ApplyPort(TransactionPort):
             transaction.capture.sink.truncate(0)
 
     def release_space(self) -> None:
-        """Truncate a large WAL, and the end of a vacuumed file. SQLite itself waits for later writes to do so.
+        """Truncate a large WAL, and the unused end of a vacuumed file. SQLite would do so only at a later write.
 
-        This connection has to do it, because was_changed_elsewhere() would take another one's truncation for a write.
+        If another connection truncated them, was_changed_elsewhere() would mistake that for a write.
         """
         transaction, path = self._transaction, self._transaction.file.path
         if not path or clock.monotonic() < self._releases_at:

@@ -10,7 +10,8 @@ entry as *suspect*. A suspect entry is retried in a transaction of its own, wher
 false alarm only costs time. Like SQLite's own check, the triggers compare by the parent's affinity and collation.
 
 If the project's schema has triggers, `recursive_triggers` stays off so that their behaviour does not change. A REPLACE
-can then delete a parent unnoticed, and it changes capture for the rest of its transaction, so commands are not batched.
+can then delete a parent row without firing these triggers. It also changes how rows are captured for the rest of its
+transaction (capture/replaced.py). In such a schema, commands are therefore not batched.
 
 Only commands need this, because certification checks the foreign keys of other entries. Creating the triggers takes
 longer than most migrations, so after a schema change it is put off until the next command.
@@ -19,7 +20,7 @@ longer than most migrations, so after a schema change it is put off until the ne
 from __future__ import annotations
 
 import sqlite3
-from typing import Final
+from typing import Final, NamedTuple
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -31,6 +32,12 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 FLAG_FUNCTION: Final = "raftlog_suspect"
 BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
 _FIRST_TRIGGER: Final = "SELECT 1 FROM sqlite_temp_master WHERE name = 'raftlog_fk0_insert' LIMIT 1"
+
+
+class WatchedKey(NamedTuple):
+    key: ForeignKey
+    # Whether the child and parent columns store values identically, so that they compare without conversion.
+    is_same_affinity: bool
 
 
 class DeferredKeyGuard(BatchGuard):
@@ -110,20 +117,17 @@ class DeferredKeyGuard(BatchGuard):
         self._is_suspect = True
 
 
-def foreign_keys(raw: sqlite3.Connection) -> list[tuple[ForeignKey, bool]]:
-    """Return every valid foreign key. SQLite refuses all writes to the child table of an invalid one.
-
-    Each comes with a flag for whether child and parent columns store values identically, so that they compare without
-    conversion.
-    """
+def foreign_keys(raw: sqlite3.Connection) -> list[WatchedKey]:
+    """Return every valid foreign key. SQLite refuses all writes to the child table of an invalid one."""
     schema = Schema(raw)
     found = []
     for child in schema.table_names():
         for key in schema.foreign_keys(child):
-            of_child, of_parent = schema.declared_types(child), schema.declared_types(key.parent)
-            if len(key.columns) == len(key.parent_columns) and of_parent.keys() >= set(key.parent_columns):
+            child_types, parent_types = schema.declared_types(child), schema.declared_types(key.parent)
+            if len(key.columns) == len(key.parent_columns) and parent_types.keys() >= set(key.parent_columns):
                 pairs = zip(key.columns, key.parent_columns, strict=True)
-                found.append((key, all(_same_storage(of_child[a], of_parent[b]) for a, b in pairs)))
+                is_same_affinity = all(_same_storage(child_types[column], parent_types[to]) for column, to in pairs)
+                found.append(WatchedKey(key, is_same_affinity))
     return found
 
 

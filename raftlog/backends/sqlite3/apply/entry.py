@@ -8,7 +8,7 @@ A Refused message suggests no fix, because it becomes an apply result from which
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -61,21 +61,6 @@ from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
 from raftlog.exceptions import MalformedEntry
 from raftlog.utils.redaction import key_without_secrets
 
-# Step type -> the method that applies it.
-_STEPS: Final[dict[type, str]] = {
-    Inserts: "_insert",
-    Updates: "_update",
-    Deletes: "_delete",
-    Addition: "_add",
-    Statement: "_run_statement",
-    Replay: "_replay",
-    VirtualWrite: "_write_virtual_table",
-    SequenceSet: "_set_counter",
-    Statistics: "_set_statistics",
-    Checksum: "_set_checksum",
-    Fragment: "_store_fragment",
-}
-
 
 class Applier(Protocol):
     """What an entry needs from its TransactionApplier."""
@@ -112,7 +97,8 @@ class TransactionEntry(BaseEntry):
         self.is_certified = True
         counters = dict(read_counters(self.cursor)) if self.is_schema else {}
         if self.is_schema and self.checks_references:
-            # The statements need foreign keys, but each row is written on its own, and a child may precede its parent.
+            # The statements must run with foreign keys enabled, as on the origin. The entry's rows are written one at a
+            # time, though, and a child row may precede its parent.
             self.cursor.execute("PRAGMA defer_foreign_keys = ON")
         triggers = ProjectTriggers(self.cursor, self.schema, self.write_set)
         try:
@@ -128,13 +114,14 @@ class TransactionEntry(BaseEntry):
         return self.apply_result
 
     def _run_steps(self, triggers: ProjectTriggers) -> None:
-        is_large = not isinstance(self.write_set.steps, list)
+        is_large = not isinstance(self.write_set.steps, list)  # they are decoded part by part (rule: fragments)
         for step in self.write_set.steps:
-            if isinstance(step, Statement):  # its rows are not in the entry, and neither are those of its triggers
+            if isinstance(step, Statement):
+                # The entry has neither the rows that a statement writes nor those of its triggers, so these must fire.
                 triggers.enable()
             else:
                 triggers.disable()
-            getattr(self, _STEPS[type(step)])(step)
+            _STEPS[type(step)](self, step)
             if is_large:
                 self._bound_memory()
 
@@ -145,6 +132,7 @@ class TransactionEntry(BaseEntry):
     # Certification
 
     def certify(self) -> None:
+        """Raise Refused if an entry after the base has changed something that the transaction depends on."""
         write_set, base = self.write_set, self.write_set.base
         if base >= self.index:
             raise MalformedEntry(f"entry {self.index} claims to be based on entry {base}. Report this as a bug")
@@ -166,9 +154,9 @@ class TransactionEntry(BaseEntry):
             if isinstance(step, (Updates, Deletes)):
                 table_schema = self._table_of(step.table)
                 width = len(table_schema.key)
-                # After its key, a row has the hash of its old image. That is empty if an earlier step wrote the row.
+                # row[width] is the hash of the old image. It is empty if an earlier step of this entry wrote the row.
                 rows += [(table_schema.name, tuple(row[:width])) for row in step.rows if row[width]]
-            if len(rows) > MAX_VERSIONED_ROWS:
+            if len(rows) > MAX_VERSIONED_ROWS:  # check them now, to bound memory
                 check_unchanged_since(self.versions, base, (), rows, ())
                 rows = []
         if rows or write_set.read_tables or self.versions.positions().last_schema > base:
@@ -206,7 +194,7 @@ class TransactionEntry(BaseEntry):
         changes.add_difference(name, sum(map(row_hash_as_int, rows)))
         if table_schema.foreign_keys and self.checks_references:
             for image in rows:
-                self.references.written(table_schema, image)
+                self.references.add_written_row(table_schema, image)
 
     def _assign_keys(self, table_schema: SQLiteTable, count: int) -> int:
         """Return the first of the table's next `count` keys, which becomes part of the result."""
@@ -226,14 +214,14 @@ class TransactionEntry(BaseEntry):
         rows = ((self._old_image(table_schema, row[:width], row[width]), row[width + 1 :]) for row in step.rows)
         self._update_rows(table_schema, step.columns, rows)
 
-    def _add(self, step: Addition) -> None:
+    def _apply_addition(self, step: Addition) -> None:
         table_schema = self._table_named(step.table)
         with constraints_as_conflicts(step):
             for old, changed, values in evaluate_addition(self.cursor, table_schema, step):
                 self._update_rows(table_schema, changed, [(old, values)])
 
     def _update_rows(
-        self, table_schema: SQLiteTable, changed: list[int], rows: Iterable[tuple[Any, list[Any]]]
+        self, table_schema: SQLiteTable, changed: list[int], rows: Iterable[tuple[Sequence[Any], list[Any]]]
     ) -> None:
         """Each row is its old image and the values of the `changed` columns."""
         keys = self.changes.written_keys(table_schema.name)
@@ -241,7 +229,7 @@ class TransactionEntry(BaseEntry):
             keys.update(table_schema.key_of(old) for old, _ in rows)
             return
         sql = table_schema.update_by_key(changed)
-        may_break_references = self.checks_references and self.references.involve(table_schema, changed)
+        may_break_references = self.checks_references and self.references.uses_columns(table_schema, changed)
         difference = 0
         images: list[Sequence[Any]] = []
         for old, values in rows:
@@ -255,8 +243,8 @@ class TransactionEntry(BaseEntry):
             self.changes.feed.update(table_schema, old, new, changed)
             difference += row_hash_as_int(new) - row_hash_as_int(old)
             if may_break_references:
-                self.references.removed(table_schema, old, changed)
-                self.references.written(table_schema, new, changed)
+                self.references.add_removed_row(table_schema, old, changed)
+                self.references.add_written_row(table_schema, new, changed)
         self.changes.add_difference(table_schema.name, difference)
         self.changes.indexed_values.add(table_schema, images)
 
@@ -270,7 +258,7 @@ class TransactionEntry(BaseEntry):
             old = self._old_image(table_schema, row[:width], row[width])
             images.append(old)
             if may_break_references:
-                self.references.removed(table_schema, old)
+                self.references.add_removed_row(table_schema, old)
         keys = [tuple(row[:width]) for row in step.rows]
         self.cursor.executemany(table_schema.delete_by_key(), keys)
         changes.written_keys(name).update(keys)
@@ -286,8 +274,8 @@ class TransactionEntry(BaseEntry):
             reason = f"row {key_without_secrets(key)} of table {name} no longer exists"
             raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)) if old_hash else None)
         image: tuple[Any, ...] = found[0]
-        # In a schema entry, rows may differ from those that the transaction saw until they are compared with the
-        # origin's, and certify() has already checked that nothing has changed since its base.
+        # In a schema entry, a row may have values that this host has computed, until record_schema() replaces them with
+        # the origin's. The hash is not needed there, because certify() has found no change since the base.
         if not self.is_schema and old_hash and row_hash(image) != old_hash:
             reason = f"row {key_without_secrets(key)} of table {name} differs from what the transaction saw"
             raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)))
@@ -340,9 +328,9 @@ class TransactionEntry(BaseEntry):
     def _store_fragment(self, step: Fragment) -> None:
         self.applier.fragments.store(step, self.applier.log_time)
 
-    # The changes. For a command, the applier calls these instead of run().
+    # Recording the changes. A command has already written its rows, so the applier calls these instead of run().
 
-    def captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
+    def add_captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
         return self.changes.add_captured(changes, table_schemas)
 
     def record(self) -> None:
@@ -378,3 +366,19 @@ class TransactionEntry(BaseEntry):
             if max(found.changed, found.schema_changed) > base:
                 return None
         return Unexplained(", ".join(tables), None, reason)
+
+
+# Step type -> the method that applies it.
+_STEPS: Final[dict[type, Callable[[TransactionEntry, Any], None]]] = {
+    Inserts: TransactionEntry._insert,
+    Updates: TransactionEntry._update,
+    Deletes: TransactionEntry._delete,
+    Addition: TransactionEntry._apply_addition,
+    Statement: TransactionEntry._run_statement,
+    Replay: TransactionEntry._replay,
+    VirtualWrite: TransactionEntry._write_virtual_table,
+    SequenceSet: TransactionEntry._set_counter,
+    Statistics: TransactionEntry._set_statistics,
+    Checksum: TransactionEntry._set_checksum,
+    Fragment: TransactionEntry._store_fragment,
+}

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftlog.apply.metadata.changes import ChangeCollector, Group
 from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
 from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, row_hash_as_int, sum_of
-from raftlog.apply.transactions.row_ids import ids_of
+from raftlog.apply.transactions.row_ids import Key, ids_of
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, BaseVersions, TableVersions, WrittenValues
 from raftlog.apply.transactions.write_set import (
@@ -36,6 +36,13 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 _Unversioned = Checksum | Statistics | Fragment  # these steps change nothing that certification looks at
 
 
+class _Fingerprint(NamedTuple):
+    """The two fields of TableVersions that describe a table's rows."""
+
+    fingerprint: bytes
+    unhashed: int
+
+
 class EntryChanges:
     """Collects the changes of the entry at `index` while its steps run, and then records them."""
 
@@ -45,10 +52,9 @@ class EntryChanges:
         self._versions = versions
         self.feed = ChangeCollector()
         self.indexed_values = WrittenValues()
-        # For each table, the change in its fingerprint and the keys of the rows written.
-        self._differences: dict[str, int] = {}
-        self._keys: dict[str, set[tuple[Any, ...]]] = {}
-        # Tables in which more rows were written than `_keys` holds, so that all their rows count as changed.
+        self._differences: dict[str, int] = {}  # table -> the change in its fingerprint
+        self._keys: dict[str, set[Key]] = {}  # table -> the keys of the rows written
+        # Tables whose written keys are too many or unknown, so that all their rows count as changed.
         self._whole_tables: set[str] = set()
         # Tables whose auto-increment counter the entry has lowered, and those whose counter it may have raised.
         self.lowered_counters: set[str] = set()
@@ -60,7 +66,7 @@ class EntryChanges:
 
     # While the steps run
 
-    def written_keys(self, table: str) -> set[tuple[Any, ...]]:
+    def written_keys(self, table: str) -> set[Key]:
         """Return the set to which a step adds the keys of the rows that it writes."""
         return self._keys.setdefault(table, set())
 
@@ -186,20 +192,20 @@ class EntryChanges:
 
     def _adopt_rows(
         self, rows: TableRows, name: str, table_schema: SQLiteTable, on_origin: Altered | None
-    ) -> tuple[bytes, int]:
-        """Give a table the rows that the entry has for it. Returns its TableVersions.fingerprint and `unhashed`."""
+    ) -> _Fingerprint:
+        """Give a table the rows that the entry has for it, and return its new fingerprint."""
         if on_origin is None:
             # The entry does not describe the table, as after a command's statements, so hash this host's rows.
-            return sum_of(rows.images(table_schema)), 0
+            return _Fingerprint(sum_of(rows.images(table_schema)), unhashed=0)
         if on_origin.sum is not None:
             # The origin has hashed its rows. If this host's differ, it takes the origin's values.
-            return adopt(rows, on_origin), 0
+            return _Fingerprint(adopt(rows, on_origin), unhashed=0)
         if on_origin.is_unchanged:
             # The statements have left every row as it was, so the fingerprint still holds.
             current = self._versions.table(name)
-            return current.fingerprint, current.unhashed
-        # Every host has made the same changes. The origin has not read them, so the background scan hashes them.
-        return EMPTY, self._index
+            return _Fingerprint(current.fingerprint, current.unhashed)
+        # Every host has the same rows, but the origin has not hashed them. The background scan does that later.
+        return _Fingerprint(EMPTY, unhashed=self._index)
 
     def finish(self) -> tuple[bytes, list[Group]]:
         """Complete an accepted entry and return its effects (see TransactionPort.take_effects())."""

@@ -1,4 +1,4 @@
-"""Disables the project's triggers while an entry's rows are written, because those include the triggers' effects.
+"""Disables the project's triggers while an entry's rows are written, because the rows include their effects.
 
 The parts of triggers that fill virtual tables must still run on every host, so TEMP copies replace them meanwhile
 (rule: virtual tables).
@@ -19,7 +19,7 @@ _STEP_OF_EVENT: Final = {"INSERT": Inserts, "UPDATE": Updates, "DELETE": Deletes
 
 
 class ProjectTriggers:
-    """The triggers during one entry. Each switch expires all prepared statements, so it is made only if necessary."""
+    """Switches the triggers for one entry, but only if necessary, because that expires all prepared statements."""
 
     def __init__(self, cursor: sqlite3.Cursor, schema: Schema, write_set: WriteSet) -> None:
         self._cursor = cursor

@@ -32,23 +32,27 @@ class References:
         self._unchecked: dict[Reference, None] = {}
         self._dangling_count = 0  # how many of them the last bound_memory() has left
         self._may_be_renamed = False  # whether a schema statement has run
-        self._tables_before: list[str] = []  # before the last such statement, if a reference dangled then
+        self._tables_before: list[str] = []  # the tables before the last schema statement, if a reference dangled then
 
-    def involve(self, table_schema: TableSchema, changed: Sequence[int]) -> bool:
+    def uses_columns(self, table_schema: TableSchema, changed: Sequence[int]) -> bool:
         """Return whether any foreign key from or to this table uses a column at the `changed` positions."""
         columns = {column for key in table_schema.foreign_keys for column in key.columns}
         columns.update(column for key in self._schema.referring_to(table_schema.name) for column in key.parent_columns)
         positions = {table_schema.positions[column] for column in columns if column in table_schema.positions}
         return not positions.isdisjoint(changed)
 
-    def written(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+    def add_written_row(
+        self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None
+    ) -> None:
         """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
         for key in table_schema.foreign_keys:
             positions = [table_schema.positions[column] for column in key.columns]
             if changed is None or not set(positions).isdisjoint(changed):
                 self.add(key, [image[position] for position in positions])
 
-    def removed(self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None) -> None:
+    def add_removed_row(
+        self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None
+    ) -> None:
         """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
         for key in self._schema.referring_to(table_schema.name):
             positions = [
@@ -91,7 +95,8 @@ class References:
     def _dangles(self, key: ForeignKey, values: tuple[Any, ...]) -> bool:
         if self._may_be_renamed:
             tables = {name.lower() for name in self._schema.table_names()}
-            if key.table.lower() not in tables:  # the reference still dangles if its table was only renamed
+            if key.table.lower() not in tables:
+                # The child table was dropped or renamed. If a new table refers to the parent, assume a rename.
                 return any(other.table not in self._tables_before for other in self._schema.referring_to(key.parent))
             if key.parent.lower() not in tables:
                 return True

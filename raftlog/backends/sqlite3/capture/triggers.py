@@ -103,9 +103,9 @@ class Capture:
             if old is not None and new is not None:
                 changed = [position for position, value in enumerate(old) if not is_same(value, new[position])]
             if old is not None:
-                references.removed(table_schema, old, changed)
+                references.add_removed_row(table_schema, old, changed)
             if new is not None:
-                references.written(table_schema, new, changed)
+                references.add_written_row(table_schema, new, changed)
             references.bound_memory()
         for key, values in self.sink.references_to_check:
             references.add(key, list(values))
