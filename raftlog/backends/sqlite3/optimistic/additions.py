@@ -41,17 +41,24 @@ _TEST: Final = (
 # What a CHECK may consist of, besides columns and constants. None of it can raise an error, whatever the row holds.
 _SAFE_WORDS: Final = frozenset({"AND", "OR", "NOT", "IS", "NULL", "IN", "BETWEEN", "JSON_VALID"})
 _SAFE_SIGNS: Final = r"[-+*/<>=!(),.]|\d+(\.\d+)?"
-_OWN_COLLATION: Final = r'(?i)\bCOLLATE\b(?!\s*"?(?:BINARY|NOCASE|RTRIM)\b)'
+_CUSTOM_COLLATION: Final = r'(?i)\bCOLLATE\b(?!\s*"?(?:BINARY|NOCASE|RTRIM)\b)'
+
+
+class Amount(NamedTuple):
+    """What is added to a column: a parameter, or its negative."""
+
+    sign: int
+    position: int  # of the parameter
 
 
 class ParsedAddition(NamedTuple):
     """An UPDATE in which each column gets a constant, or its own value plus or minus a parameter."""
 
     table: str
-    added: dict[str, tuple[int, int]]  # column -> its sign, and the position of its parameter
+    added: dict[str, Amount]  # by column
     assigned: list[str]  # the columns that get a constant
     where: str
-    first_of_where: int  # the position of its first parameter
+    first_where_parameter: int  # the position of the first parameter in `where`
     tested: set[str]  # the columns in `where`
     searched: set[str]  # those of them that must equal a parameter
 
@@ -59,10 +66,10 @@ class ParsedAddition(NamedTuple):
 class AdditionColumns(NamedTuple):
     """What an addition may do with the columns of one table."""
 
-    changeable: frozenset[str] = frozenset()
+    changeable: frozenset[str] = frozenset()  # those that are neither unique nor part of a foreign key
     searchable: frozenset[str] = frozenset()  # the first column of the key and of each index
-    indexed: frozenset[str] = frozenset()
-    names: frozenset[str] = frozenset()
+    indexed: frozenset[str] = frozenset()  # those in any index
+    names: frozenset[str] = frozenset()  # all columns
 
 
 def parse_addition(sql: str, parameters: Any) -> ParsedAddition | None:
@@ -86,7 +93,7 @@ def _parse(sql: str) -> ParsedAddition | None:
     for assignment in assignments:
         if assignment["sign"] or assignment["reversed"]:
             sign = -1 if assignment["sign"] == "-" else 1
-            added[assignment["column"]] = sign, set_clause.count("?", 0, assignment.start())
+            added[assignment["column"]] = Amount(sign, set_clause.count("?", 0, assignment.start()))
         else:
             assigned.append(assignment["column"])
     if not added:
@@ -116,7 +123,7 @@ def _parse_tests(where: str) -> list[re.Match[str]] | None:
 
 
 def _has_unsafe_check(definition: str) -> bool:
-    """Return whether a CHECK could raise another error than its own, which would stop apply on every host."""
+    """Return whether a CHECK could raise anything but an IntegrityError, which would stop apply everywhere."""
     depth = 0  # of parentheses inside a CHECK
     for before, token in pairwise(sqlite_tokens(definition)):
         if not depth and (before.kind, before.text) != (TokenKind.WORD, "CHECK"):
@@ -150,7 +157,7 @@ def _columns_of(schema: Schema, table: SQLiteTable) -> AdditionColumns:
         or not declared.keys() <= table.positions.keys()  # it has a generated column
         or "ANY" in map(str.upper, declared.values())  # its affinity depends on whether the table is STRICT
         or _has_unsafe_check(definition)
-        or re.search(_OWN_COLLATION, definition)
+        or re.search(_CUSTOM_COLLATION, definition)
     ):
         return AdditionColumns()
     fixed = {table.columns[position] for position in table.unique}
@@ -188,8 +195,8 @@ class Additions:
             return None
         if parsed.where and (columns.searchable.isdisjoint(parsed.searched) or parsed.tested - columns.names):
             return None
-        amounts = [parameters[position] for _, position in parsed.added.values()]
-        compared = list(parameters[parsed.first_of_where :])
+        amounts = [parameters[amount.position] for amount in parsed.added.values()]
+        compared = list(parameters[parsed.first_where_parameter :])
         if not all(type(amount) is int and abs(amount) < 2**63 for amount in amounts) or not any(amounts):
             return None
         if {*map(type, compared)} - {int, bool, str, bytes}:  # SQLite may adapt a value of any other type

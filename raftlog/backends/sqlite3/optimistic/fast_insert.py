@@ -148,7 +148,7 @@ class FastInsert:
         try:
             result = transaction.apply_result_of(write_set, body)
         finally:
-            transaction.cluster_lock.release()  # the entry has queued for it if another transaction held it
+            transaction.cluster_lock.release()  # apply_result_of() takes the lock if the leader has refused the entry
         if result.kind is not ApplyStatus.APPLIED:
             return None
         return list(range(result.first_key, result.first_key + len(images)))

@@ -10,7 +10,7 @@ from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.utils import clock
 
 IDLE_LIMIT: Final = 0.005  # seconds without a statement after which the transaction releases the lock
-HOLD_LIMIT: Final = 0.25  # seconds after which it does so between two statements, even if it is busy
+HOLD_LIMIT: Final = 0.25  # seconds after which even a busy transaction releases it, between two statements
 INTERRUPT_AFTER: Final = 1.0  # further seconds after which a running statement is interrupted
 REPEAT_INTERVAL: Final = 0.02  # seconds between checks after HOLD_LIMIT
 
@@ -42,7 +42,7 @@ class HoldLimit:
         # guard is held during an interrupt, so that none can arrive after end().
         self._guard = threading.Lock()
         self._is_active = True
-        self.passed_at = 0.0  # when check() first found HOLD_LIMIT exceeded, or 0
+        self.exceeded_at = 0.0  # when check() first found HOLD_LIMIT exceeded, or 0
         # Whether check() has interrupted a statement. It stays true after the transaction ends.
         self.has_interrupted = False
 
@@ -52,12 +52,12 @@ class HoldLimit:
             self._is_active = False
 
     def before_statement(self) -> None:
-        """Release the lock if the limit has passed. The caller holds the connection's lock.
+        """Release the host's write lock if HOLD_LIMIT has passed. The caller holds the connection's lock.
 
-        The watchdog needs that lock to do so itself, and may never get it from a busy transaction.
+        The watchdog needs the connection's lock to do this itself, and a busy transaction may never leave it free.
         """
         self._used_at = clock.monotonic()
-        if self._is_active and self.passed_at:
+        if self._is_active and self.exceeded_at:
             self._release()
 
     def allow_idling(self, seconds: float) -> None:
@@ -76,12 +76,12 @@ class HoldLimit:
         if self._is_exempt():
             return REPEAT_INTERVAL
         now = clock.monotonic()
-        # Each check takes the GIL from a busy transaction, so they become rarer the longer it has been busy.
+        # Each check takes the GIL from a busy transaction, so the delay grows with the transaction's age.
         delay = min(max(self._idle_limit, now - self._began_at), self._ends_at - now)
         if delay > 0 and now < self._used_at + self._idle_limit:
             return delay
         if delay <= 0:
-            self.passed_at = self.passed_at or now
+            self.exceeded_at = self.exceeded_at or now
         if self._lock.acquire(blocking=False):
             try:
                 if self._is_active:
@@ -90,7 +90,7 @@ class HoldLimit:
                 self._lock.release()
             return None
         with self._guard:
-            if self._is_active and self.passed_at and now >= self.passed_at + INTERRUPT_AFTER:
+            if self._is_active and self.exceeded_at and now >= self.exceeded_at + INTERRUPT_AFTER:
                 self.has_interrupted = True
                 self._interrupt()
-        return REPEAT_INTERVAL if self.passed_at else delay
+        return REPEAT_INTERVAL if self.exceeded_at else delay

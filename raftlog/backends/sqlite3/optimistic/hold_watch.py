@@ -41,14 +41,15 @@ class HoldWatch:
         self._cluster_lock = cluster_lock
         self._pause = pause
         self._abort = abort
-        # The limit of the last writing transaction, or None if there was none or its interrupt has been raised.
+        # The limit of the last writing transaction. None before the first, and once an interrupt has been reported.
         self._limit: HoldLimit | None = None
 
     def start(self, write_lock: WriteLock) -> None:
         """Called when the transaction has taken the host's write lock."""
         connection = self._connection
         self._limit = HoldLimit(connection.lock, connection.interrupt, self._is_exempt, self._release_host)
-        # The limit refers to the connection, which must still be collected if its thread drops it while it is open.
+        # The limit refers to the connection. A strong reference from the watchdog would keep the connection alive, with
+        # its write lock, after its thread has dropped it without closing it.
         reference = weakref.ref(self._limit)
 
         def check() -> float | None:
@@ -79,7 +80,7 @@ class HoldWatch:
     @property
     def is_slow(self) -> bool:
         """Whether the transaction was paused although it was busy, so that it would only be paused again."""
-        return self._limit is not None and bool(self._limit.passed_at)
+        return self._limit is not None and bool(self._limit.exceeded_at)
 
     def raise_if_interrupted(self, error: BaseException) -> None:
         """Raise TransactionConflict if `error` is an interrupt from the watchdog."""
@@ -96,6 +97,7 @@ class HoldWatch:
         return not self._cluster_lock.is_optimistic and not self._cluster_lock.loss
 
     def _release_host(self) -> None:
+        """Release the host's write lock, by pausing the transaction if possible and otherwise by aborting it."""
         assert self._limit is not None
         if not self._cluster_lock.is_optimistic or self._limit.has_interrupted:
             self._abort(self._interruption())

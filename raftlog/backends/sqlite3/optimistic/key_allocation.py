@@ -8,7 +8,7 @@ from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client import effects
 
-FEW_CHANGES: Final = 8  # redoing at most this many costs little
+FEW_CHANGES: Final = 8  # a transaction with at most this many changes is cheap to pause and redo
 
 
 def automatic_keys(transaction: Transaction, table: str, count: int) -> list[int] | None:
@@ -30,11 +30,12 @@ def automatic_keys(transaction: Transaction, table: str, count: int) -> list[int
             request = keys.request(table, count) if transaction.database.tables_exist() else None
         if request is None:
             return None
-        # While it holds the host's write lock, the host's other writers and its node would wait for the leader too.
+        # If the transaction kept the host's write lock while it waits for the leader, the node and the host's other
+        # writers would have to wait too.
         pauses = _is_cheap_to_pause(transaction)
         if pauses:
             transaction.pause()
-        allocated = transaction.lock.outside_sqlite(keys.allocate, transaction.log, *request)
+        allocated = transaction.lock.outside_sqlite(keys.allocate, transaction.log, request.key_request, request.base)
         if pauses:
             transaction.resume()
         return allocated

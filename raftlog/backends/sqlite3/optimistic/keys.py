@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from raftlog.apply.transactions.certify import check_keys_in_order
 from raftlog.apply.transactions.step_builder import StepBuilder
@@ -27,6 +28,11 @@ class _Allocated:
     keys: set[int] = field(default_factory=set)
 
 
+class PreparedRequest(NamedTuple):
+    key_request: KeyRequest
+    base: int  # the applied index at which the table's counter was read
+
+
 class TransactionKeys:
     """The keys that one transaction has allocated. Callers are inside the transaction's internal()."""
 
@@ -34,10 +40,10 @@ class TransactionKeys:
         self._applier = applier
         self.tables: dict[str, _Allocated] = {}
 
-    def request(self, table: str, count: int) -> tuple[KeyRequest, int] | None:
-        """Return the request for keys and the index that it is based on, or None if the table has no counter."""
+    def request(self, table: str, count: int) -> PreparedRequest | None:
+        """Return a request for `count` keys, or None if the table has no counter or is running out of keys."""
         applier = self._applier
-        # Read the index first, so that any change of the counter that is missed here has a higher one.
+        # Read the index first, so that any change of the counter that is missed here has a higher index.
         base = applier.applied_index
         applier.schema.refresh()
         table_schema = applier.schema.find(table)
@@ -47,7 +53,7 @@ class TransactionKeys:
         if counter + count > LAST_KEY // 2:  # leave the last keys to SQLite, which raises its own error
             return None
         epoch = applier.versions.table(table_schema.name).schema_changed
-        return KeyRequest(table_schema.name, count, counter, epoch), base
+        return PreparedRequest(KeyRequest(table_schema.name, count, counter, epoch), base)
 
     def allocate(self, log: TransactionLog, key_request: KeyRequest, base: int) -> list[int]:
         """Wait for the leader. This does not use SQLite. Raises TransactionNotProposed."""

@@ -1,9 +1,13 @@
 """Turns the conditions of a statement (sql/conditions.py) and its parameters into the keys that certify its result.
 
-Tables are limited one after the other, each by a primary key or lookup that covers all of its rows that matter. A join
-passes a limit on: `product.id = line.product_id` needs only the products that the covered lines refer to, and a small
-query finds those. That query may run on a later state than the statement did, because if the covered lines have changed
-in between, the transaction conflicts anyway. It must run before the transaction itself changes them, though.
+A *source* is one occurrence of a table in the statement. A *cover* is a set of values of its primary key or of other
+lookups that selects every row that can affect the result. The statement depends only on the rows of the cover, or on
+the whole table if there is none.
+
+Sources are covered one after the other, so that a join can be *followed*. For example, with `product.id =
+line.product_id`, only those products matter that the covered lines refer to, and a small query finds them. That query
+may run on a later state than the statement did, because if the covered lines have changed in between, the transaction
+conflicts anyway. It must run before the transaction itself changes them, though.
 
 Everything here runs in the connection's thread. Rule: reads by condition.
 """
@@ -24,7 +28,7 @@ from raftlog.sql.conditions import Column, Either, Equal, Query, Terms, analyse
 MAX_FOLLOWED: Final = 100  # a join is followed from at most this many rows
 MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to
 
-Rows = dict[tuple[str, Key], Any]  # as in Reads
+Rows = dict[tuple[str, Key], TableSchema]  # (table, key) of each row that was read -> the table's schema
 
 
 class StatementReads(NamedTuple):
@@ -49,7 +53,7 @@ Cover = list[LookupValues]  # together they select all rows of a source that mat
 
 
 class _Option(NamedTuple):
-    """A source that could be limited next."""
+    """A source that could be covered next."""
 
     source: int
     values: dict[str, Collection[Any]]  # those that its conditions allow, by column
@@ -79,7 +83,7 @@ def are_exact(values: Iterable[Any], kind: type) -> bool:
 
 
 class _Execution:
-    """One statement with its parameters. Each source may only be limited by those before it, so there is no cycle."""
+    """One statement with its parameters. A source's cover depends only on earlier covers, so there is no cycle."""
 
     def __init__(
         self, cursor: sqlite3.Cursor, query: Query, tables: list[Any], parameters: Sequence[Any], follows_joins: bool
@@ -90,7 +94,8 @@ class _Execution:
         self._parameters = parameters
         self._follows_joins = follows_joins
         self._covers: dict[int, Cover | None] = {}  # of the sources that are done; None is the whole table
-        self._values: dict[Column, Collection[Any] | None] = {}  # all that their columns can have, or None if unknown
+        # The values that a column of those sources can have, or None if they are unknown.
+        self._values: dict[Column, Collection[Any] | None] = {}
 
     def reads(self) -> StatementReads:
         found = StatementReads(set(), {})
@@ -127,7 +132,7 @@ class _Execution:
 
     @staticmethod
     def _rank(covers: list[Cover]) -> int:
-        """Sources with unique lookups are limited first, because they pass the narrowest limits on to the others."""
+        """Sources with unique lookups are covered first, because a join from them selects the fewest rows."""
         if not covers:
             return 2
         return 0 if any(map(_is_unique, covers)) else 1

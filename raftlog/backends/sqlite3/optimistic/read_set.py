@@ -9,14 +9,14 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from raftlog.apply.transactions.row_ids import Key, encode_set, is_encoded_set
-from raftlog.apply.transactions.table_schema import is_replicated
+from raftlog.apply.transactions.table_schema import TableSchema, is_replicated
 from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.apply.transactions.write_set import Captured
 from raftlog.backends.sqlite3.capture.sink import changed_rows
-from raftlog.backends.sqlite3.optimistic.lookups import StatementReads, find_keys
+from raftlog.backends.sqlite3.optimistic.lookups import Rows, StatementReads, find_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statements import EVERYTHING, Parameters, StatementInfo
 from raftlog.sql.statements import StatementKind
@@ -25,14 +25,16 @@ from raftlog.sql.statements import StatementKind
 MAX_PENDING: Final = 512
 MAX_ENCODED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
+_Execution = tuple[StatementInfo, Parameters]  # a statement, and the parameters that it ran with
+
 
 @dataclass
 class Reads:
-    """What a transaction has read. `rows` maps (table, key) to the table's schema."""
+    """What a transaction has read: whole tables, and individual rows."""
 
     tables: set[str] = field(default_factory=set)
-    rows: dict[tuple[str, tuple[Any, ...]], Any] = field(default_factory=dict)
-    # How many items of `rows` each encode many keys (row_ids.py), and their size.
+    rows: Rows = field(default_factory=dict)
+    # How many items of `rows` stand for a whole set of keys (row_ids.encode_set()), and their total size.
     encoded_count: int = 0
     encoded_bytes: int = 0
 
@@ -40,7 +42,7 @@ class Reads:
         """Encode the keys compactly if there are many. Once even that is too large, whole tables count as read."""
         if len(self.rows) - self.encoded_count <= MAX_VERSIONED_ROWS:
             return
-        table_schemas: dict[str, Any] = {}
+        table_schemas: dict[str, TableSchema] = {}
         keys_by_table: dict[str, list[Key]] = {}
         for name, key in [(name, key) for name, key in self.rows if not is_encoded_set(key)]:
             table_schemas.setdefault(name, self.rows.pop((name, key)))
@@ -64,10 +66,9 @@ class ReadSet:
         self._internal = internal
         self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
-        # Executions not yet analysed: (statement, parameters).
-        self._pending: list[tuple[StatementInfo, Parameters]] = []
+        self._pending: list[_Execution] = []  # not yet analysed
         self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
-        self._deferred: dict[str, list[tuple[StatementInfo, Parameters]]] = {}  # by table; see defer()
+        self._deferred: dict[str, list[_Execution]] = {}  # by table; see defer()
 
     def __bool__(self) -> bool:
         return bool(self._pending or self._reads.tables or self._reads.rows)
@@ -75,7 +76,8 @@ class ReadSet:
     def defer(self, table: str, info: StatementInfo, parameters: Parameters) -> None:
         """Record an addition that changes an indexed column. It counts as a read once its table is read.
 
-        A later query could find the row by its new value, which a concurrent change of the row has not versioned.
+        A later query could find the row by its new value. A concurrent change of the row would not update the version
+        of that value, so certifying the query alone would miss the conflict.
         """
         self._deferred.setdefault(table, []).append((info, parameters))
 
@@ -95,7 +97,7 @@ class ReadSet:
             self._analyse(follows_joins=True)
 
     def before_change(self, read_ahead: Callable[[], None]) -> None:
-        """Call this before a statement changes rows. Joins can only be followed until then."""
+        """Call this before a statement changes rows. Analysing a join queries its tables, which must be unchanged."""
         if self._has_joins:
             read_ahead()  # an unfinished query could join the new rows too
             self._analyse(follows_joins=True)
