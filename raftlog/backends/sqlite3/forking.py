@@ -36,8 +36,8 @@ transactions: weakref.WeakSet[Transaction] = weakref.WeakSet()
 wrappers: weakref.WeakSet[Any] = weakref.WeakSet()
 # One thread forks at a time.
 _forking = threading.Lock()
-# The forking thread holds the locks of these connections until the fork is done. Only it changes the list.
-_held: list[Transaction] = []
+# The forking thread holds the locks of these connections until the fork is done. No other thread changes the list.
+_locked_for_fork: list[Transaction] = []
 
 
 def _end_transactions() -> None:
@@ -74,7 +74,7 @@ def _try_lock(transaction: Transaction) -> bool:
     if transaction.write_lock.held:
         transaction.lock.release()
         return False
-    _held.append(transaction)
+    _locked_for_fork.append(transaction)
     return True
 
 
@@ -111,9 +111,9 @@ def _own_wrappers() -> list[Any]:
 
 
 def _after_fork() -> None:
-    for transaction in _held:
+    for transaction in _locked_for_fork:
         transaction.lock.release()
-    _held.clear()
+    _locked_for_fork.clear()
     fork_lock.release()
 
 

@@ -11,40 +11,46 @@ same way as between two requests on one connection.
 from __future__ import annotations
 
 import atexit
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
 from raftlog.backends.sqlite3.transaction import Transaction
 
 MAX_IDLE: Final = 16  # for all databases together
 
-# Idle connections and their settings, newest last. Hold `fork_lock` to change it, except in a forked child.
-_idle: list[tuple[object, Transaction]] = []
+
+class _IdleConnection(NamedTuple):
+    settings: object  # what it was opened with
+    transaction: Transaction
+
+
+# The idle connections, newest last. Hold `fork_lock` to change it, except in a forked child.
+_idle: list[_IdleConnection] = []
 
 
 def put(settings: object, transaction: Transaction) -> None:
     """Add a connection to the pool, and close the oldest one if the pool is full."""
     with fork_lock:
-        _idle.append((settings, transaction))
-    close_all(but=MAX_IDLE)
+        _idle.append(_IdleConnection(settings, transaction))
+    close_all(keep=MAX_IDLE)
 
 
 def take(settings: object) -> Transaction | None:
     """Remove and return a connection that was opened with the same settings, or None if there is none."""
     with fork_lock:
         for position in reversed(range(len(_idle))):
-            if _idle[position][0] == settings:
-                return _idle.pop(position)[1]
+            if _idle[position].settings == settings:
+                return _idle.pop(position).transaction
     return None
 
 
 @atexit.register
-def close_all(but: int = 0) -> None:
-    """Close all but the newest `but` connections. Closing a database's last one empties its write-ahead log."""
+def close_all(keep: int = 0) -> None:
+    """Close all but the newest `keep` connections. Closing a database's last one empties its write-ahead log."""
     with fork_lock:
-        surplus = [_idle.pop(0) for _ in range(len(_idle) - but)]
-    for _, transaction in surplus:
-        transaction.close()
+        surplus = [_idle.pop(0) for _ in range(len(_idle) - keep)]
+    for idle in surplus:
+        idle.transaction.close()
 
 
 def forked() -> None:

@@ -61,14 +61,14 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 
     Raises SnapshotError, OSError, and whatever `started` raises.
     """
-    name = _name(alias)
-    with _errors(f"could not take a snapshot of {name}"), contextlib.ExitStack() as stack:
-        source = stack.enter_context(_connect(name, "ro"))
+    name = _database_name(alias)
+    with _as_snapshot_errors(f"could not take a snapshot of {name}"), contextlib.ExitStack() as stack:
+        source = stack.enter_context(_connect_bare(name, "ro"))
         source.execute("BEGIN")
         started(read_position(source, name, sqlite3.OperationalError))
-        require_space("making a snapshot", [(path, _bytes(source))])
+        require_space("making a snapshot", [(path, _size_in_bytes(source))])
         # The file is synced as a whole when it is complete, and thrown away if it never is.
-        with _connect(path, "rwc") as target:
+        with _connect_bare(path, "rwc") as target:
             target.execute("PRAGMA journal_mode = OFF")
             target.execute("PRAGMA synchronous = OFF")
             _copy(source, target, on_progress)
@@ -89,17 +89,20 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
     """Replace or create the database and return its new position. Raises SnapshotError, OSError."""
-    name = _name(alias)
+    name = _database_name(alias)
     is_file = not _is_in_memory(name)
     if is_file:
         make_database(name)
-    with _errors(f"the snapshot {path} could not be installed into {name}"), contextlib.ExitStack() as stack:
-        source = stack.enter_context(_connect(path, "ro"))
+    with (
+        _as_snapshot_errors(f"the snapshot {path} could not be installed into {name}"),
+        contextlib.ExitStack() as stack,
+    ):
+        source = stack.enter_context(_connect_bare(path, "ro"))
         if _tables_with_computed_keys(source):
             path = stack.enter_context(_staged(alias, path, _beside(name, path, "staged"), on_progress))
-            source = stack.enter_context(_connect(path, "ro"))
+            source = stack.enter_context(_connect_bare(path, "ro"))
         stack.enter_context(port_of(connections[alias]).host_write_lock())
-        target = stack.enter_context(_connect(name, "rw"))
+        target = stack.enter_context(_connect_bare(name, "rw"))
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
         if is_file and port_of(connections[alias]).is_filling():
             with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
@@ -118,12 +121,12 @@ def replace(
     alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
     """Like install(), but into a new file, because the old one may be damaged. `move_aside` moves the old one away."""
-    name = _name(alias)
+    name = _database_name(alias)
     with (
-        _errors(f"the snapshot {path} could not be restored to {name}"),
+        _as_snapshot_errors(f"the snapshot {path} could not be restored to {name}"),
         _staged(alias, path, _beside(name, path, "staged"), on_progress) as staged,
     ):
-        with _connect(staged, "rw") as new:
+        with _connect_bare(staged, "rw") as new:
             position = read_position(new, str(path), sqlite3.OperationalError)
             new.execute("PRAGMA journal_mode = WAL").fetchall()
         make_durable_file(staged)
@@ -134,9 +137,9 @@ def replace(
 
 def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
     """Restore into a scratch file, check its tables and indexes, and remove it. Raises SnapshotError, OSError."""
-    scratch = _beside(_name(alias), path, f"scratch-{os.getpid()}")
+    scratch = _beside(_database_name(alias), path, f"scratch-{os.getpid()}")
     with (
-        _errors(f"the snapshot {path} cannot be restored on this host"),
+        _as_snapshot_errors(f"the snapshot {path} cannot be restored on this host"),
         _staged(alias, path, scratch, on_progress),
         contextlib.closing(connect(alias, scratch, "rw")) as restored,
     ):
@@ -151,11 +154,11 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
     A plain VACUUM renumbers the rows of tables without a primary key. VACUUM INTO does not in practice, but SQLite
     makes no promise, so the copy is checked first.
     """
-    name = _name(alias)
-    with _errors(f"{name} could not be vacuumed"), contextlib.ExitStack() as stack:
+    name = _database_name(alias)
+    with _as_snapshot_errors(f"{name} could not be vacuumed"), contextlib.ExitStack() as stack:
         stack.enter_context(port_of(connections[alias]).host_write_lock())
         target = stack.enter_context(contextlib.closing(connect(alias, name, "rw")))
-        before, size = _bytes(target), _bytes(target, "page_count - freelist_count")
+        before, size = _size_in_bytes(target), _size_in_bytes(target, "page_count - freelist_count")
         copy = stack.enter_context(_scratch(Path(f"{name}-vacuum")))
         require_space("a vacuum", [(copy, 2 * size)])  # the copy, and the WAL
 
@@ -176,13 +179,13 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
         _copy(source, target, lambda done, total: on_progress(total + done, 2 * total))
         target.execute(f"PRAGMA busy_timeout = {READERS_TIMEOUT_MS}")
         target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
-        return before, _bytes(target)
+        return before, _size_in_bytes(target)
 
 
 def make_durable(alias: str) -> int:
     """Return the applied index that would survive a power failure. Raises SnapshotError, OSError."""
-    name = _name(alias)
-    with _errors(f"{name} could not be made durable"), _connect(name, "rw") as connection:
+    name = _database_name(alias)
+    with _as_snapshot_errors(f"{name} could not be made durable"), _connect_bare(name, "rw") as connection:
         connection.execute("PRAGMA synchronous = FULL")
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
         if _is_in_memory(name):
@@ -198,14 +201,14 @@ def make_durable(alias: str) -> int:
 
 
 def estimated_size(alias: str) -> Size:
-    name = _name(alias)
-    with _errors(f"could not determine the size of {name}"), _connect(name, "ro") as connection:
-        return Size(_bytes(connection), bool(_tables_with_computed_keys(connection)))
+    name = _database_name(alias)
+    with _as_snapshot_errors(f"could not determine the size of {name}"), _connect_bare(name, "ro") as connection:
+        return Size(_size_in_bytes(connection), bool(_tables_with_computed_keys(connection)))
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
     """The database file grows. Unless it is new, all pages pass through the WAL first."""
-    name = _name(alias)
+    name = _database_name(alias)
     if _is_in_memory(name):
         return []
     growth = max(0, size.bytes - (os.path.getsize(name) if os.path.exists(name) else 0))
@@ -223,7 +226,7 @@ def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: P
     source.backup(target, pages=STEP_PAGES, progress=report)
 
 
-def _bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
+def _size_in_bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
     sql = f"SELECT ({pages}) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
     [(size,)] = connection.execute(sql).fetchall()
     return int(size)
@@ -253,8 +256,8 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
     SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption.
     """
     with _scratch(staged):
-        with _connect(path, "ro") as source, _connect(staged, "rw") as target:
-            require_space("restoring a snapshot", [(staged, _bytes(source))])
+        with _connect_bare(path, "ro") as source, _connect_bare(staged, "rw") as target:
+            require_space("restoring a snapshot", [(staged, _size_in_bytes(source))])
             target.execute("PRAGMA synchronous = OFF")
             _copy(source, target, on_progress)
         with contextlib.closing(connect(alias, staged, "rw")) as target:
@@ -335,7 +338,7 @@ def _has_other_rowids(connection: sqlite3.Connection, table: TableSchema) -> boo
     return bool(connection.execute(sql).fetchall())
 
 
-def _name(alias: str) -> str:
+def _database_name(alias: str) -> str:
     """Return the database's path. Only an in-memory database, as used in tests, may be a URI. Raises SnapshotError."""
     name = str(connections[alias].settings_dict["NAME"])
     if name.startswith("file:") and "mode=memory" not in name:
@@ -344,17 +347,17 @@ def _name(alias: str) -> str:
 
 
 def _is_in_memory(name: str) -> bool:
-    """`name` is a result of _name(), which allows no other URIs."""
+    """`name` is a result of _database_name(), which allows no other URIs."""
     return name.startswith("file:")
 
 
-def _connect(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
+def _connect_bare(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
     """A bare connection, for copying pages and reading raftlog's own tables. Anything else needs connect()."""
     return contextlib.closing(sqlite3.connect(file_uri(name, mode), uri=True, isolation_level=None))
 
 
 @contextlib.contextmanager
-def _errors(what: str) -> Iterator[None]:
+def _as_snapshot_errors(what: str) -> Iterator[None]:
     try:
         yield
     except sqlite3.Error as error:

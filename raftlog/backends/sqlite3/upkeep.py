@@ -12,11 +12,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Final
 
 from raftlog.apply.transactions.table_schema import is_replicated, quoted
 from raftlog.apply.transactions.write_set import Statistics
-from raftlog.backends.sqlite3.apply.statistics import read_statistics
+from raftlog.backends.sqlite3.apply.statistics import TableStatistics, read_statistics
 from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
 from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
@@ -38,10 +38,11 @@ EXACT_TIME: Final = 1.0
 SAMPLE_ROWS: Final = 1_000  # of each index
 CHECK_STEPS: Final = 50_000  # SQLite virtual machine steps between two checks of the clock
 OPTIMIZE_WAIT: Final = 0.5  # seconds that PRAGMA optimize waits for the host's write lock
-OPTIMIZE_PAUSE: Final = 60.0  # seconds in which it does nothing in this process after it has failed
-ONLY_LIST: Final = 1  # a bit in the argument of PRAGMA optimize
+OPTIMIZE_PAUSE: Final = 60.0  # seconds for which PRAGMA optimize does nothing in this process after a failure
+ONLY_LIST: Final = 1  # with this bit in its argument, PRAGMA optimize lists its statements instead of running them
 
-_optimizes_from = -inf  # monotonic seconds; any thread may set it
+# The monotonic time before which PRAGMA optimize does nothing, because it has failed. Any thread may set it.
+_optimizes_from = -inf
 
 
 def run(
@@ -61,9 +62,10 @@ def run(
     transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")  # SQLite then notices a new schema
     if info.word == "PRAGMA":
         if info.optimize_mask & ONLY_LIST:
-            _run_here(transaction, cursor, sql, parameters)
+            _run_locally(transaction, cursor, sql, parameters)
             return
-        is_offline = staleness.allowed(0.0) == inf  # as while Django opens the connection, which must need no leader
+        # Code that reads locally must work without a leader. For example, init_command runs that way.
+        is_offline = staleness.allowed(0.0) == inf
         if not in_node and not is_offline:
             transaction.when_committed(partial(_optimize, transaction, info.optimize_mask))
     elif in_node:
@@ -76,16 +78,16 @@ def run(
         raise sqlite3.OperationalError("cannot VACUUM from within a transaction")
     elif info.vacuum_target == "INTO":
         transaction.wait_until_fresh()
-        _run_here(transaction, cursor, sql, parameters)
+        _run_locally(transaction, cursor, sql, parameters)
         return
     else:
-        _run_here(transaction, cursor, f"EXPLAIN {sql}", parameters)  # raises if the statement is not valid
+        _run_locally(transaction, cursor, f"EXPLAIN {sql}", parameters)  # raises if the statement is not valid
         if transaction.file.path and info.vacuum_target != "TEMP":
             _vacuum(transaction, alias)
     cursor.run("", ())  # leaves the cursor without a result, as the statement itself would
 
 
-def _run_here(transaction: Transaction, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
+def _run_locally(transaction: Transaction, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
     with transaction.internal():
         cursor.run(sql, parameters)
         cursor.read_ahead()
@@ -120,6 +122,7 @@ def _suggestions(transaction: Transaction, mask: int) -> list[str]:
 
 
 def _analyze(transaction: Transaction, statements: Sequence[str], timeout: float | None = None) -> None:
+    """Run the ANALYZE statements, roll them back, and propose the statistics that they have changed."""
     timeout = max(transaction.lock_timeout(), transaction.log.timeout) if timeout is None else timeout
     transaction.file.check()
     if not transaction.lock.outside_sqlite(transaction.write_lock.take, timeout, skip_queue=True):
@@ -143,7 +146,7 @@ def _analyze(transaction: Transaction, statements: Sequence[str], timeout: float
         transaction.write_lock.release()
 
 
-def _dry_run(transaction: Transaction, statements: Sequence[str], deadline: float) -> dict[str, list[Any]]:
+def _dry_run(transaction: Transaction, statements: Sequence[str], deadline: float) -> TableStatistics:
     """Return the statistics that the statements would leave."""
     connection, cursor = transaction.connection, transaction.cursor
     cursor.execute("BEGIN IMMEDIATE")

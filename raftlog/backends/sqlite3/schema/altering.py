@@ -31,7 +31,7 @@ class _StoredTable(NamedTuple):
 class Classification(NamedTuple):
     """The tables that a transaction has altered, created or dropped."""
 
-    unread: list[Altered]  # those that get the same rows on every host, so that the entry needs none of them
+    unread: list[Altered]  # those that get the same rows on every host, so that the entry need not carry any
     copied: list[KeptTable]  # the others, with a copy of their rows
 
     @property
@@ -57,8 +57,9 @@ class AlteredTables:
     def clear(self) -> None:
         # Table -> its definition before the first schema statement, or None if there has been no such statement.
         self._before: dict[str, Definition] | None = None
-        # The tables whose row images a schema statement may have changed, and those that may have computed values.
+        # The tables whose row images a schema statement may have changed.
         self._changed: set[str] = set()
+        # Those in which a statement may have computed values that differ between hosts, such as timestamps.
         self._computed: set[str] = set()
 
     @property

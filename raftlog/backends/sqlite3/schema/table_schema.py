@@ -276,12 +276,12 @@ class Schema:
         for index in self.indexes(key.parent):
             if index.is_unique and sorted(index.columns) == sorted(key.parent_columns):
                 collations = dict(zip(index.columns, index.collations, strict=True))
-        of_child, of_parent = self.declared_types(key.table), self.declared_types(key.parent)
+        child_types, parent_types = self.declared_types(key.table), self.declared_types(key.parent)
         has_values, is_parent = [], []
         for number, (child, parent) in enumerate(zip(key.columns, key.parent_columns, strict=True), 1):
             column = f"child.{quoted(child)}"
             has_value = f"{column} = ?{number} COLLATE {quoted(collations.get(parent, 'BINARY'))}"
-            if is_numeric(of_parent.get(parent, "")) and not is_numeric(of_child[child]):
+            if is_numeric(parent_types.get(parent, "")) and not is_numeric(child_types[child]):
                 has_value = f"({has_value} OR {column} = CAST(?{number} AS NUMERIC))"
             has_values.append(has_value)
             is_parent.append(f"parent.{quoted(parent)} = +{column}")  # the plus removes the child's affinity

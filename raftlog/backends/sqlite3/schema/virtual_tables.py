@@ -244,10 +244,8 @@ class Trigger:
             return ""
         if self._is_instead:
             return f"writes to {min(self.filled_tables)}, and belongs to a view"
-        for part in (
-            self._words.tokens[self._after_table : self._begin],
-            *self._copied_statements,
-        ):  # WHEN, and the statements
+        when_clause = self._words.tokens[self._after_table : self._begin]
+        for part in (when_clause, *self._copied_statements):
             if function := find_nondeterministic(part, self._views):
                 return f"fills {min(self.filled_tables)}, and uses {function}"
         return f"fills {min(self.filled_tables)}, and {self._reason}" if self._reason else ""

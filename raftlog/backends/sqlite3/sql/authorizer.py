@@ -54,7 +54,7 @@ class Authorizer:
     """
 
     def __init__(self, lock: ConnectionLock, callbacks: Callbacks) -> None:
-        # The lock refers to the connection, which this must not, for the same reason as RowSink (capture/sink.py).
+        # Like RowSink (capture/sink.py), this must not refer to the connection. The lock does, so it is not stored.
         self._acquire = lock.acquire
         self._release = lock.release
         # Triggers are allowed only if the state machine can stop them from firing a second time.
@@ -108,22 +108,22 @@ class Authorizer:
         self._release()
 
     def __call__(
-        self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
+        self, action: int, first: str | None, second: str | None, database: str | None, trigger_or_view: str | None
     ) -> int:
-        """`first` and `second` depend on the action. `inner` names the trigger or view that causes it, if any."""
-        if self._callbacks.authorizer is not None and not (inner or "").startswith(OWN_TRIGGER_PREFIX):
-            answer: int = self._callbacks.on_action(action, first, second, database, inner)
+        """`first` and `second` depend on the action. `trigger_or_view` is None unless one of those causes it."""
+        if self._callbacks.authorizer is not None and not (trigger_or_view or "").startswith(OWN_TRIGGER_PREFIX):
+            answer: int = self._callbacks.on_action(action, first, second, database, trigger_or_view)
             if answer == sqlite3.SQLITE_IGNORE and self._may_write:
                 self.refusal = _REFUSED_IGNORE
                 return sqlite3.SQLITE_DENY
             if answer != sqlite3.SQLITE_OK:
-                if action == sqlite3.SQLITE_READ:  # without the column, the query still depends on the table's rows
-                    self._decide(action, first, second, database, inner)
+                if action == sqlite3.SQLITE_READ:  # even if the column is hidden, the query depends on the table's rows
+                    self._decide(action, first, second, database, trigger_or_view)
                 return answer
-        return self._decide(action, first, second, database, inner)
+        return self._decide(action, first, second, database, trigger_or_view)
 
     def _decide(
-        self, action: int, first: str | None, second: str | None, database: str | None, inner: str | None
+        self, action: int, first: str | None, second: str | None, database: str | None, trigger_or_view: str | None
     ) -> int:
         if self._callbacks.depth:
             return sqlite3.SQLITE_OK
@@ -131,28 +131,28 @@ class Authorizer:
         if info is not None:
             info.prepared = True
         if action == sqlite3.SQLITE_READ:
-            is_capture = inner and inner.startswith(OWN_TRIGGER_PREFIX)
+            is_capture = trigger_or_view and trigger_or_view.startswith(OWN_TRIGGER_PREFIX)
             if info is not None and first and database != "temp" and not is_capture:
                 info.reads.add(first)
-                if inner:
-                    self._note_read_by(inner, first, info)
+                if trigger_or_view:
+                    self._note_read_by(trigger_or_view, first, info)
             return sqlite3.SQLITE_OK
         if action in (sqlite3.SQLITE_SELECT, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE):
             return sqlite3.SQLITE_OK
         if database == "temp":  # SQLite reports `CREATE TABLE temp.name` as it does a permanent table
             action = _AS_TEMPORARY.get(action, action)
         reason = self._refusal_of(action, first or "", second, info)
-        if inner and first and info is not None and action in _ROW_ACTIONS:
-            self._note_read_by(inner, first, info)
+        if trigger_or_view and first and info is not None and action in _ROW_ACTIONS:
+            self._note_read_by(trigger_or_view, first, info)
         if not reason:
             is_skipped = action == sqlite3.SQLITE_PRAGMA and pragmas.is_skipped(first or "", second)
             return sqlite3.SQLITE_IGNORE if is_skipped else sqlite3.SQLITE_OK
         self.refusal = reason
         return sqlite3.SQLITE_DENY
 
-    def _note_read_by(self, inner: str, table: str, info: StatementInfo) -> None:
+    def _note_read_by(self, trigger_or_view: str, table: str, info: StatementInfo) -> None:
         """Record that one of the project's triggers or views depends on a table."""
-        if table in self.virtual_tables or (inner, table) in self.virtual_tables.reads_only_its_row:
+        if table in self.virtual_tables or (trigger_or_view, table) in self.virtual_tables.reads_only_its_row:
             return
         if self.allows_triggers and table not in OWN_TABLES:
             info.trigger_reads.add(table)

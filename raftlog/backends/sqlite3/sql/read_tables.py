@@ -24,7 +24,7 @@ class ReadTables:
         self._marks_by_name: dict[str, int] = {}
 
     def marks(self, names: frozenset[str]) -> int:
-        """Return the marks of a query with these names, which are in lower case."""
+        """Return the tables that a query may read, as bits (table_marks.py). `names` are its words in lower case."""
         [(version,)] = self._cursor.execute("PRAGMA schema_version").fetchall()
         if version != self._schema_version:
             self._marks_by_name = {}

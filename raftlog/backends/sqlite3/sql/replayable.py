@@ -31,7 +31,7 @@ _ROWID_NAMES: Final = frozenset({"rowid", "_rowid_", "oid"})
 
 
 class Program(NamedTuple):
-    """What a statement does that computes no values of its own."""
+    """What EXPLAIN shows about a statement that gives the same result on every host."""
 
     reads: set[str]  # tables
     indexed: set[str]  # those of them that it reads through an index
@@ -72,7 +72,7 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
         if (order := _order_by_key(words, schema, program)) is None:
             return None
         sql += order
-    # The proof by keys evaluates the condition a second time, which is only cheap if it stays in SQLite.
+    # With a selection, capture/proof.py evaluates the WHERE clause a second time. That is slow if it calls Python.
     is_cheap = _is_rowid(target) and not program.python_functions
     selection = _selection_of(sql) if is_cheap and isinstance(parameters, (list, tuple)) else None
     operation, reads = OPERATIONS[words[0]], sorted(program.reads)
@@ -157,8 +157,9 @@ def _program_of(cursor: sqlite3.Cursor, sql: str, parameters: Any) -> Program | 
     portable_names -= {function.name for function in _functions(cursor) - portable}  # the application may redefine any
     python_names = {function.name for function in portable if not function.is_builtin}
     program = Program(set(), set(), set())
+    # EXPLAIN's columns are the address, the opcode and its operands P1 to P5, whose meaning depends on the opcode.
     for _, opcode, _, page, database, described, *_ in opcodes:
-        if opcode in ("Program", "VOpen", "VUpdate"):
+        if opcode in ("Program", "VOpen", "VUpdate"):  # a trigger, a foreign key action or a virtual table
             return None
         if opcode.startswith(("Function", "PureFunc", "AggStep")):
             name = str(described).partition("(")[0].lower()
