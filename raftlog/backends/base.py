@@ -24,7 +24,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
 
     def __init_subclass__(cls) -> None:
-        """Keep raftlog's overrides under those of a backend that derives from this one (derived.py)."""
+        """If a subclass replaces a class such as `ops_class`, combine its class with raftlog's (derived.py)."""
         super().__init_subclass__()
         for name in ("SchemaEditorClass", "creation_class", "features_class", "introspection_class", "ops_class"):
             for base in cls.__mro__[1:]:
@@ -38,7 +38,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def connect(self) -> None:
         forks.notice()
-        with staleness.local_reads():  # only the application's first statement waits
+        with staleness.local_reads():  # connecting must not wait for a leader
             super().connect()
         if self.alias != NO_DB_ALIAS and not hasattr(self.connection, "interceptor"):
             unguarded, self.connection = self.connection, None

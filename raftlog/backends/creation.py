@@ -22,7 +22,8 @@ from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_prop
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import absorb_environment
 
-_OF_THE_REAL_CLUSTER = ("MEMBERS", "DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
+# The settings that would let a test reach the real cluster.
+_CLUSTER_SETTINGS = ("MEMBERS", "DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
 # Alias of a test database -> the cleanup that ends its isolation.
 _isolated: dict[str, ExitStack] = {}
 
@@ -71,10 +72,11 @@ class InlineTestDatabases(BaseDatabaseCreation):
         stack.enter_context(log_replaced(alias, InlineLog()))
         if alias != limits().alias:
             return
-        set_proposer_factory(refuse_node)  # for what outlives the test database, such as a lock released at exit
+        # This stays in effect after the test database is gone, for example when a lock is released at exit.
+        set_proposer_factory(refuse_node)
         inline = import_string("raftlog.testing.inline.DefaultInline")(alias)
         stack.enter_context(proposing_to(inline, inline=inline))
-        real = {key: value for key, value in absorb_environment().items() if key not in _OF_THE_REAL_CLUSTER}
+        real = {key: value for key, value in absorb_environment().items() if key not in _CLUSTER_SETTINGS}
         settings.RAFTLOG = real | {
             "ADDRESS": "ws://127.0.0.1:1",  # nothing listens on this port
             "DATA_DIR": Path(tempfile.gettempdir(), f"raftlog-test-{secrets.token_hex(8)}"),

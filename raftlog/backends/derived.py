@@ -13,24 +13,27 @@ from django.conf import settings
 from django.db.utils import load_backend
 
 
-def combined(own: type, ours: type) -> type:
-    """Return a class that has the behavior of both, in that order."""
-    if issubclass(own, ours):
-        return own
-    if issubclass(ours, own):
-        return ours
-    return type(own.__name__, (own, ours), {"__module__": own.__module__})
+def combined(custom: type, replicated: type) -> type:
+    """Return a subclass of the application's class and raftlog's, or either one if it already extends the other."""
+    if issubclass(custom, replicated):
+        return custom
+    if issubclass(replicated, custom):
+        return replicated
+    return type(custom.__name__, (custom, replicated), {"__module__": custom.__module__})
 
 
-def guarded_cursor(own: type, guard_for: Callable[[type], type]) -> type:
-    """Combine a cursor class with `guard_for(own)`. The result is kept on the class, which may be a temporary one."""
-    if (guarded := vars(own).get("_raftlog_guarded")) is None:
-        guarded = combined(own, guard_for(own))
-        own._raftlog_guarded = guarded  # type: ignore[attr-defined]
+def guarded_cursor(custom: type, guard_for: Callable[[type], type]) -> type:
+    """Combine the application's cursor class with raftlog's, which is `guard_for(custom)`.
+
+    The result is cached on `custom` itself, because a global cache would keep a temporary class alive.
+    """
+    if (guarded := vars(custom).get("_raftlog_guarded")) is None:
+        guarded = combined(custom, guard_for(custom))
+        custom._raftlog_guarded = guarded  # type: ignore[attr-defined]
     return guarded
 
 
-def wrapped_backend(ours: type) -> Any:
-    """Combine `ours` with the DatabaseWrapper of the ENGINE that raftlog.settings has replaced."""
+def wrapped_backend(replicated: type) -> Any:
+    """Combine `replicated` with the DatabaseWrapper of the ENGINE that raftlog.settings has replaced."""
     engine = getattr(settings, "RAFTLOG_WRAPPED_ENGINE", "")
-    return combined(load_backend(engine).DatabaseWrapper, ours) if engine else ours
+    return combined(load_backend(engine).DatabaseWrapper, replicated) if engine else replicated

@@ -11,11 +11,18 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftlog.apply.transactions.table_schema import UnsupportedTable
 from raftlog.apply.transactions.versions import BaseVersions, TableVersions
 from raftlog.operations.divergence.differences import COMPUTED
+
+
+class Bound(NamedTuple):
+    """A condition on the key of a row."""
+
+    operator: str  # in SQL, such as "<="
+    key: list[Any]
 
 
 class BaseSnapshot(ABC):
@@ -42,7 +49,11 @@ class BaseSnapshot(ABC):
         table_schema = self.table_schema(table)
         if table_schema is None:
             return []
-        bounds = [(operator, key) for operator, key in ((">", after), ("<=", upto)) if key is not None]
+        bounds = []
+        if after is not None:
+            bounds.append(Bound(">", after))
+        if upto is not None:
+            bounds.append(Bound("<=", upto))
         return list(self._images(table_schema, bounds, limit, list(self._computed_for(table).values())))
 
     def key_of(self, table: str, image: Sequence[Any]) -> list[Any]:
@@ -55,7 +66,7 @@ class BaseSnapshot(ABC):
         computed = list(self._computed_for(table).values())
         if not computed:
             return self._image(table_schema, key)
-        return next(map(list, self._images(table_schema, [("=", key)], 1, computed)), None)
+        return next(map(list, self._images(table_schema, [Bound("=", key)], 1, computed)), None)
 
     def blocks_others(self) -> bool:
         return False
@@ -90,9 +101,9 @@ class BaseSnapshot(ABC):
 
     @abstractmethod
     def _images(
-        self, table_schema: Any, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
+        self, table_schema: Any, bounds: Sequence[Bound], limit: int, computed: list[str]
     ) -> Iterable[Sequence[Any]]:
-        """Return the first `limit` rows by key, with the `computed` values. Each bound is an operator and a key."""
+        """Return the first `limit` rows within the bounds in key order, each followed by the `computed` values."""
 
     @abstractmethod
     def _image(self, table_schema: Any, key: list[Any]) -> list[Any] | None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import NO_VERSIONS, TableVersions
-from raftlog.backends.reading import BaseSnapshot
+from raftlog.backends.reading import BaseSnapshot, Bound
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.connection.side import connect
 from raftlog.backends.sqlite3.inspection.virtual_contents import (
@@ -110,15 +110,13 @@ class Snapshot(BaseSnapshot):
     def _computed(self, table_schema: SQLiteTable) -> dict[str, str]:
         return computed_values(self._connection, table_schema.name)
 
-    def _images(
-        self, table_schema: SQLiteTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
-    ) -> list[Any]:
+    def _images(self, table_schema: SQLiteTable, bounds: Sequence[Bound], limit: int, computed: list[str]) -> list[Any]:
         key = ", ".join(table_schema.quoted_key)
-        conditions = [f"({key}) {operator} ({', '.join('?' * len(bound))})" for operator, bound in bounds]
+        conditions = [f"({key}) {bound.operator} ({', '.join('?' * len(bound.key))})" for bound in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
         selected = ", ".join(f"+{value}" for value in [*map(quoted, table_schema.columns), *computed])
         sql = f"SELECT {selected} FROM main.{quoted(table_schema.name)} {where} ORDER BY {key} LIMIT {limit}"
-        return self._connection.execute(sql, [value for _, bound in bounds for value in bound]).fetchall()
+        return self._connection.execute(sql, [value for bound in bounds for value in bound.key]).fetchall()
 
     def _image(self, table_schema: SQLiteTable, key: list[Any]) -> list[Any] | None:
         found = self._connection.execute(table_schema.select_by_key(), key).fetchall()
