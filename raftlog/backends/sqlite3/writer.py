@@ -215,9 +215,9 @@ class Writer:
                     raise NotReplicable(str(error)) from None
 
     def _has_no_triggers(self, info: StatementInfo) -> bool:
-        return info.target in _TABLES_WITHOUT_TRIGGERS or bool(
-            self._transaction.capture.schema.virtual_tables.named(info.target)
-        )
+        if info.target in _TABLES_WITHOUT_TRIGGERS:
+            return True
+        return bool(self._transaction.capture.schema.virtual_tables.named(info.target))
 
     def _check_captured(self, info: StatementInfo) -> None:
         """Abort the transaction if SQLite has counted more changed rows than were captured, whatever the cause."""

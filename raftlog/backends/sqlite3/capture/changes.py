@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -35,8 +35,7 @@ def _from_row(row: _Row) -> Captured:
     if extra is None:
         return operation, table, values
     if isinstance(extra, bytes):
-        step: Captured = _decode_step(extra)
-        return step
+        return cast("Captured", _decode_step(extra))
     assigned = Assigned(values)
     assigned.columns = extra
     return operation, table, assigned
