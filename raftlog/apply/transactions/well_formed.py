@@ -119,7 +119,7 @@ def _values_of(step: Any) -> Iterator[Any]:
         case steps.Altered():
             yield from chain(*step.rows, *step.constants)
         case steps.Statement():
-            yield from step.parameters
+            yield from _parameter_values(step.parameters)
         case steps.Addition():
             yield from chain(step.parameters, step.added.values(), step.assigned.values())
         case steps.VirtualWrite():

@@ -61,7 +61,7 @@ class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
     """A schema statement, or a schema editor's copy of a table. Every node runs it."""
 
     sql: str
-    parameters: list[Any]
+    parameters: list[Any] | dict[str, Any]  # by position or by name
     # The session's settings that differ from the defaults, and that can change the result.
     settings: dict[str, str] = {}
 

@@ -23,7 +23,7 @@ from raftlog.backends.sqlite3.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.capture.counters import capturing_counters
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
 from raftlog.backends.sqlite3.capture.sink import RowLimitReached
-from raftlog.backends.sqlite3.capture.virtual_tables import virtual_write
+from raftlog.backends.sqlite3.capture.virtual_tables import as_stored, virtual_write
 from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
 from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
@@ -300,6 +300,7 @@ class Writer:
         sink = capture.sink
         with transaction.internal():
             settings = read_pragmas(transaction.cursor)
+            stored_parameters = as_stored(transaction.cursor, parameters)
             capture.drop()
             transaction.altered_tables.before_statement()
         authorizer.allow_replayed_writes(info)
@@ -324,7 +325,7 @@ class Writer:
         if transaction.tables_to_check is not None:
             transaction.tables_to_check |= tables_to_check
         sink.statement_positions.append(len(sink.changes))
-        sink.changes.append(Statement(sql, list(parameters), settings))
+        sink.changes.append(Statement(sql, stored_parameters, settings))
 
     # Errors
 

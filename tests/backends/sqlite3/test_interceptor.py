@@ -1,6 +1,7 @@
 """One connection writes the same rows as the stock backend would, here and on the replica."""
 
 import sqlite3
+from datetime import datetime
 
 import pytest
 from django.db import IntegrityError, OperationalError, transaction
@@ -252,6 +253,23 @@ def test_a_table_dropped_and_made_again_in_one_transaction_begins_without_rows(d
         database.run("CREATE TABLE worded (word text NOT NULL PRIMARY KEY, n integer)")
         database.run("INSERT INTO worded VALUES ('new', 1)")
     assert database.run("SELECT word FROM worded") == [("new",)]
+    database.assert_equal()
+
+
+@pytest.mark.parametrize(
+    ("condition", "parameters"),
+    [
+        ("LIMIT %(count)s", {"count": 1}),
+        ("LIMIT iif(%s = '2030-01-02 03:04:05', 1, 'not a number')", [datetime(2030, 1, 2, 3, 4, 5)]),
+    ],
+    ids=["named", "adapted"],
+)
+def test_every_host_runs_a_schema_statement_with_the_same_parameters(database, condition, parameters):
+    """With any other parameter, these statements raise an error."""
+    database.run("INSERT INTO parent (name) VALUES ('a'), ('b')")
+    with database.connection.cursor() as cursor:
+        cursor.execute(f"CREATE TABLE copied AS SELECT name FROM parent {condition}", parameters)
+    assert database.run("SELECT * FROM copied") == [("a",)]
     database.assert_equal()
 
 
