@@ -23,7 +23,7 @@ from django.db import connections
 from msgspec.structs import replace
 
 from raftlog.apply.administration import administration_of
-from raftlog.backends.postgresql.server_checks import database_access
+from raftlog.backends.postgresql.server_checks import inspection
 from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
 from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
@@ -90,13 +90,15 @@ class NodeRequests:
         addresses = {peer: node.peer_addresses.of(peer) for peer in sorted(peers)}
         return reach.try_peers(node.settings, addresses, float(arguments["timeout"]))
 
-    @request(database_access.DESCRIBE)
-    def _describe_database_server(self, arguments: dict[str, Any]) -> database_access.Found:
-        return database_access.describe(self._node.settings, float(arguments["timeout"]))
+    @request(inspection.DESCRIBE_REQUEST)
+    def _describe_database_server(
+        self, arguments: dict[str, Any]
+    ) -> inspection.PublishedServer | inspection.ConnectionFailure:
+        return inspection.describe_own_server(self._node.settings, float(arguments["timeout"]))
 
-    @request(database_access.TRY)
-    def _try_database_servers(self, arguments: dict[str, Any]) -> dict[str, database_access.Found]:
-        return database_access.try_servers(self._node.settings, arguments["addresses"], float(arguments["timeout"]))
+    @request(inspection.TRY_REQUEST)
+    def _try_database_servers(self, arguments: dict[str, Any]) -> dict[str, inspection.Attempt]:
+        return inspection.try_servers(self._node.settings, arguments["addresses"], float(arguments["timeout"]))
 
     @request(MODULES)
     def _modules(self, arguments: dict[str, Any]) -> list[str]:

@@ -30,7 +30,8 @@ from django.db import DatabaseError, connections
 
 from raftlog.apply.administration import administration_of
 from raftlog.apply.port import port_of
-from raftlog.backends.postgresql.server_checks import connection_limits, database_access
+from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
+from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.conf import Settings, SettingsError, load_settings
@@ -168,28 +169,33 @@ def check_servers(settings: Settings, timeout: float, processes: int, threads: i
     """Test each member's PostgreSQL server from each other host."""
     logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
     members = {**(logged or settings.members), settings.node_id: settings.address}
-    if not database_access.is_needed(settings, members):
+    if not survey.is_needed(settings, members):
         return [], {}
-    servers, attempts = database_access.survey(settings, members, timeout)
+    servers, attempts = survey.run(settings, members, timeout)
     rows: list[Row] = []
     missing: MissingLines = {}
     planned = connection_limits.per_host(settings.database, processes, threads)
-    seen = {name: connection_limits.observed(server) for name, server in servers.items() if not server["error"]}
+    seen = {
+        name: connection_limits.observed(server) for name, server in servers.items() if isinstance(server, ServerInfo)
+    }
     applications = sum(max(planned, seen.get(name, 0)) for name in members)
     for node_id in sorted(members):
         what, server = f"PostgreSQL on {node_id}", servers.get(node_id)
-        if server is None or server["error"]:
-            rows.append((what, FAILED, server["error"]) if server else (what, WARNING, "not tested: no response"))
+        if server is None:
+            rows.append((what, WARNING, "not tested: no response"))
+            continue
+        if isinstance(server, ConnectionFailure):
+            rows.append((what, FAILED, server.error))
             continue
         clients = {name: address for name, address in members.items() if name != node_id}
-        if lines := database_access.missing_lines(settings, clients, server, attempts[node_id]):
+        if lines := configuration.missing_lines(settings, clients, server, attempts[node_id]):
             missing[node_id] = lines
         rows += [(what, *each) for each in server_results(settings, sorted(clients), server, attempts[node_id])]
         rows += [(f"connections to {node_id}", *each) for each in limit_results(server, applications, len(members))]
     return rows, missing
 
 
-def limit_results(server: dict[str, Any], applications: int, members: int) -> Iterator[tuple[str, str]]:
+def limit_results(server: ServerInfo, applications: int, members: int) -> Iterator[tuple[str, str]]:
     """A limit that is too low is only a warning, because all connections may never be open at once."""
     for limit in connection_limits.limits(server, applications, members):
         found = f"{limit.name} is {limit.value}, and as the primary it needs {limit.required} ({limit.formula})"
@@ -197,21 +203,25 @@ def limit_results(server: dict[str, Any], applications: int, members: int) -> It
 
 
 def server_results(
-    settings: Settings, clients: list[str], server: dict[str, Any], attempts: dict[str, dict[str, Any]]
+    settings: Settings, clients: list[str], server: PublishedServer, attempts: dict[str, Attempt]
 ) -> Iterator[tuple[str, str]]:
-    reached = [name for name, each in attempts.items() if each.get("identity") == server["identity"]]
+    reached = {
+        name: each
+        for name, each in attempts.items()
+        if isinstance(each, ServerInfo) and each.identity == server.identity
+    }
     if reached:
         yield OK, f"reached from {', '.join(reached)}"
-    elif not server["is_listening"]:
-        yield FAILED, f"nothing listens at its published address ({server['where']})"
-    for name in sorted(attempts.keys() - reached):
-        wrong = f"{server['where']} leads to another database. Correct RAFTLOG['PUBLISHED_CONNECTION']."
-        yield FAILED, f"from {name}: {attempts[name]['error'] or wrong}"
+    elif not server.is_listening:
+        yield FAILED, f"nothing listens at its published address ({server.where})"
+    for name in sorted(attempts.keys() - reached.keys()):
+        wrong = f"{server.where} leads to another database. Correct RAFTLOG['PUBLISHED_CONNECTION']."
+        yield FAILED, f"from {name}: {attempts[name].error or wrong}"
     if untested := [name for name in clients if name not in attempts]:
         yield WARNING, f"not tested from {', '.join(untested)}. Check again once all nodes are running."
-    if (prepared := int(server["max_prepared_transactions"])) < int(server["max_connections"]):
+    if (prepared := server.max_prepared_transactions) < server.max_connections:
         effect = "a commit can fail under load" if prepared else "commits take turns and cannot be SERIALIZABLE"
         yield WARNING, f"max_prepared_transactions is {prepared}, less than max_connections, so {effect}"
-    if settings.uses_tls and (plain := [name for name in reached if not attempts[name]["is_private"]]):
+    if settings.uses_tls and (plain := [name for name, each in reached.items() if not each.is_private]):
         advice = "Set ssl = on in postgresql.conf, and OPTIONS['sslmode'] in DATABASES."
         yield WARNING, f"unencrypted from {', '.join(plain)}, although the nodes use wss://. {advice}"

@@ -27,7 +27,7 @@ from django.conf import settings as django_settings
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
-from raftlog.backends.postgresql.server_checks import connection_limits, database_access
+from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
 from raftlog.conf import Settings, load_settings, parse_address
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
@@ -120,7 +120,7 @@ def _write(path: Path, text: str) -> None:
 
 def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: Choices) -> dict[str, list[str]]:
     """Assume PostgreSQL's default configuration, because the server may not be running yet."""
-    if not database_access.is_needed(settings, {**members, settings.node_id: settings.address}):
+    if not survey.is_needed(settings, {**members, settings.node_id: settings.address}):
         return {}
     from psycopg.conninfo import conninfo_to_dict  # psycopg is optional
 
@@ -144,7 +144,7 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
             line
             for node_id, address in sorted(members.items())
             if node_id != settings.node_id
-            for line in database_access.hba_lines(
+            for line in configuration.hba_lines(
                 database, role, parse_address(address)[1], node_id, requires_tls=settings.uses_tls
             )
         ],

@@ -4,8 +4,9 @@ from contextlib import ExitStack
 
 import pytest
 from django.db import connections
+from msgspec import structs
 
-from raftlog.backends.postgresql.server_checks import connection_limits, database_access
+from raftlog.backends.postgresql.server_checks import connection_limits, inspection
 from raftlog.management.raft.check import OK, WARNING, limit_results
 from tests.backends.postgresql import connect
 from tests.backends.postgresql.ordinary_roles import ordinary_roles
@@ -18,15 +19,15 @@ def made():
 
 
 def describe(database):
-    found = database_access._inspect(
+    found = inspection.inspect_server(
         {"host": database["HOST"], "port": database["PORT"], "user": database["USER"], "dbname": database["NAME"]}, 60
     )
-    assert not found["error"]
+    assert not found.error
     return found
 
 
 def test_max_connections_must_cover_all_hosts_the_nodes_and_the_reserve(made):
-    server = describe(made[1]) | {"other_sessions": 4, "max_connections": "52"}
+    server = structs.replace(describe(made[1]), other_sessions=4, max_connections=52)
     assert [result for result, _ in limit_results(server, 30, 3)] == [OK]
     [(result, detail)] = limit_results(server, 31, 3)
     assert (result, detail.endswith("Set it to at least 53 in postgresql.conf.")) == (WARNING, True)

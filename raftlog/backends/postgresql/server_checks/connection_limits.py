@@ -5,10 +5,12 @@ Any member can become the primary, whose server has a session for each connectio
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator
+from typing import Final, NamedTuple
 
 from django.db import connections
+
+from raftlog.backends.postgresql.server_checks.inspection import ServerInfo
 
 # A node keeps about half of these open. It needs the others for snapshots, scans, index builds and upkeep.
 NODE_CONNECTIONS: Final = 12
@@ -36,9 +38,9 @@ def per_host(alias: str, processes: int, threads: int) -> int:
     return processes * int(options.get("max_size") or options.get("min_size", _DEFAULT_POOL_SIZE))
 
 
-def observed(server: Mapping[str, Any]) -> int:
+def observed(server: ServerInfo) -> int:
     """Return how many connections the applications of a server's host have open now, at least."""
-    return max(int(server["own_sessions"]) - NODE_CONNECTIONS, 0)
+    return max(server.own_sessions - NODE_CONNECTIONS, 0)
 
 
 def required(applications: int, members: int) -> int:
@@ -46,24 +48,21 @@ def required(applications: int, members: int) -> int:
     return applications + NODE_CONNECTIONS + members
 
 
-def limits(server: Mapping[str, Any], applications: int, members: int) -> Iterator[Limit]:
-    """Yield the limits of a server, as database_access.describe() has reported it."""
+def limits(server: ServerInfo, applications: int, members: int) -> Iterator[Limit]:
+    """Yield each limit that applies to a server. `applications` is the number of connections of all hosts."""
     needed = required(applications, members)
     formula = f"{applications} for the applications of all hosts + {needed - applications} for the nodes"
-    reserved = int(server["reserved"])
-    others = int(server["other_sessions"])
-    total = needed + reserved + others
-    total_formula = f"{formula} + {reserved} reserved"
-    if others:
-        total_formula += f" + {others} for other databases"
-    yield Limit(
-        "max_connections",
-        int(server["max_connections"]),
-        total,
-        total_formula,
-        f"Set it to at least {total} in postgresql.conf",
-    )
-    for kind in ("role", "database"):
-        if (value := int(server[f"{kind}_limit"])) >= 0:
-            remedy = f'Run ALTER {kind.upper()} "{server[kind]}" CONNECTION LIMIT {needed}'
-            yield Limit(f"the {kind}'s CONNECTION LIMIT", value, needed, formula, remedy)
+
+    total = needed + server.reserved + server.other_sessions
+    total_formula = f"{formula} + {server.reserved} reserved"
+    if server.other_sessions:
+        total_formula += f" + {server.other_sessions} for other databases"
+    remedy = f"Set it to at least {total} in postgresql.conf"
+    yield Limit("max_connections", server.max_connections, total, total_formula, remedy)
+
+    if server.role_limit >= 0:
+        remedy = f'Run ALTER ROLE "{server.role}" CONNECTION LIMIT {needed}'
+        yield Limit("the role's CONNECTION LIMIT", server.role_limit, needed, formula, remedy)
+    if server.database_limit >= 0:
+        remedy = f'Run ALTER DATABASE "{server.database}" CONNECTION LIMIT {needed}'
+        yield Limit("the database's CONNECTION LIMIT", server.database_limit, needed, formula, remedy)

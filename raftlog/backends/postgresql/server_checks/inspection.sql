@@ -1,5 +1,5 @@
 -- name: describe_server
--- What a server reports about itself. connection_limits.py uses the last five columns.
+-- What a server reports about itself. The columns have the names of ServerInfo's fields.
 SELECT
     extract(epoch FROM pg_postmaster_start_time()) || ' ' || current_database() AS identity,
     current_database() AS database,

@@ -1,0 +1,134 @@
+"""Connects from this host to a PostgreSQL server, and reads the settings that `raft check` examines.
+
+A node runs describe_own_server() and try_servers() when survey.py asks it to, and responds with their results.
+"""
+
+from __future__ import annotations
+
+import math
+import socket
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from django.db import connections
+
+from raftlog.conf import Settings, SettingsError
+from raftlog.operations.ask import in_parallel
+from raftlog.operations.status.reach import MAX_TIMEOUT
+from raftlog.sql.files import load_sql
+
+DESCRIBE_REQUEST: Final = "describe_database_server"
+TRY_REQUEST: Final = "try_database_servers"
+
+_SQL: Final = load_sql(__name__)
+
+
+class ConnectionFailure(msgspec.Struct, frozen=True):
+    """Why a host could not inspect a server."""
+
+    error: str
+
+
+class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """What one connection has found out about a server. Most fields are columns of the query in inspection.sql."""
+
+    identity: str  # the server's start time and the database's name, which show whether two hosts reach the same one
+    database: str
+    role: str  # as which the connection has logged in
+    is_private: bool  # whether the connection uses TLS or a Unix socket
+
+    # PostgreSQL's settings of the same names.
+    listen_addresses: str
+    max_connections: int
+    max_prepared_transactions: int
+    ssl: str
+
+    reserved: int  # connections that only privileged roles may use
+    role_limit: int  # the role's CONNECTION LIMIT, or -1 if none applies
+    database_limit: int  # the database's CONNECTION LIMIT, or -1 if none applies
+    own_sessions: int  # in this database, from the same client address as the connection
+    other_sessions: int  # in the server's other databases
+
+    error: str = ""  # always empty, which distinguishes this response from a ConnectionFailure
+
+
+class PublishedServer(ServerInfo, frozen=True, kw_only=True):
+    """A member's own server, with the address at which other hosts are told to reach it."""
+
+    address: str  # a libpq connection string
+    host: str
+    where: str  # host:port/database, for messages
+    is_listening: bool  # whether the member itself can open a socket to that host and port
+
+
+# The result of one host's attempt to connect to a server.
+Attempt = ServerInfo | ConnectionFailure
+
+
+def describe_own_server(settings: Settings, timeout: float) -> PublishedServer | ConnectionFailure:
+    """Inspect this host's server, and check that something listens at its published address."""
+    from psycopg.conninfo import conninfo_to_dict
+
+    from raftlog.backends.postgresql.sessions import connection_parameters
+
+    try:
+        info = inspect_server(_local_parameters(settings) | connection_parameters.direct_parameters(), timeout)
+    except SettingsError as error:
+        return ConnectionFailure(str(error).strip())
+    if isinstance(info, ConnectionFailure):
+        return info
+
+    address = connection_parameters.published_address(settings.database)
+    published = conninfo_to_dict(address)
+    host = str(published.get("host", ""))
+    port = int(published.get("port") or 5432)
+    database = str(published.get("dbname") or info.database)
+    fields = msgspec.structs.asdict(info) | {"database": database}
+    return PublishedServer(
+        **fields,
+        address=address,
+        host=host,
+        where=f"{host}:{port}/{database}",
+        is_listening=_is_listening(host, port, timeout),
+    )
+
+
+def _is_listening(host: str, port: int, timeout: float) -> bool:
+    with suppress(OSError), socket.create_connection((host, port), timeout):
+        return True
+    return host.startswith("/")  # the directory of a Unix socket, which is not tested
+
+
+def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float) -> dict[str, Attempt]:
+    """Connect to the published address of each member's server, as this host's applications would."""
+    from raftlog.backends.postgresql.sessions.connection_parameters import parameters_for
+
+    local_parameters = _local_parameters(settings)
+    timeout = min(timeout, MAX_TIMEOUT)
+    parameters = {node_id: parameters_for(local_parameters, address) for node_id, address in addresses.items()}
+    attempts = in_parallel(lambda node_id: inspect_server(parameters[node_id], timeout), addresses, timeout + 1)
+    timed_out = ConnectionFailure("the connection timed out")
+    return {node_id: attempts.get(node_id, timed_out) for node_id in addresses}
+
+
+def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
+    """Open a connection with these parameters of psycopg.connect(), and query the server's settings."""
+    import psycopg
+
+    parameters = parameters | {"cursor_factory": psycopg.Cursor, "connect_timeout": math.ceil(timeout)}
+    try:
+        with psycopg.connect(**parameters, autocommit=True) as connection:
+            cursor = connection.cursor(row_factory=psycopg.rows.dict_row)
+            (row,) = cursor.execute(_SQL["describe_server"].encode()).fetchall()
+            is_private = connection.pgconn.ssl_in_use or connection.info.host.startswith("/")
+    except psycopg.Error as error:
+        first_line = str(error).strip().partition("\n")[0]
+        return ConnectionFailure(first_line.removeprefix("connection failed: "))
+    # The conversion is not strict, because current_setting() returns numbers as text.
+    return msgspec.convert(row | {"is_private": is_private}, ServerInfo, strict=False)
+
+
+def _local_parameters(settings: Settings) -> dict[str, Any]:
+    return dict(connections[settings.database].get_connection_params())
