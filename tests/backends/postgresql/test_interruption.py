@@ -85,9 +85,11 @@ def raising_at(step, error, is_step):
 
 def is_around_a_wait(frame):
     """Before each query, while it is under way, after it, and before the proposal."""
-    return frame.f_code.co_qualname in {"Session.run", "WatchedConnection._watched", "Transaction._commit_entry"} or (
-        frame.f_code.co_name in {"_check_results", "_await_primary", "_abandon"}
-    )
+    return frame.f_code.co_qualname in {
+        "Session.run",
+        "WatchedConnection._with_watch",
+        "Transaction._commit_entry",
+    } or (frame.f_code.co_name in {"_check_results", "_await_primary", "_abandon"})
 
 
 def is_any_call(frame):

@@ -17,8 +17,9 @@ from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.execution.call import Call
 from raftlog.backends.postgresql.execution.read_tables import marks_of_query
 from raftlog.backends.postgresql.schema.setup import transaction_block
+from raftlog.backends.postgresql.sessions import catalog_cache
 from raftlog.backends.postgresql.sessions.router import Router
-from raftlog.backends.postgresql.sessions.session import CATALOG_AGE, Session
+from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
@@ -59,7 +60,7 @@ def _prepare_local_query(transaction: Transaction, info: StatementInfo) -> bool:
         transaction.log.wait_for_own_commits()
     transaction.wait_until_fresh(partial(marks_of_query, local, info))
 
-    local.refresh_schema(0.0 if info.calls else CATALOG_AGE)
+    local.refresh_schema(max_age=0.0 if info.calls else catalog_cache.MAX_AGE)
     if info.calls and local.schema.session_effects(info.calls) != NO_EFFECTS:
         return False
     return not local.schema.needs_primary(info.words, info.calls)

@@ -131,7 +131,8 @@ def _array_text(element: str) -> str:
 class Catalog:
     """The tables as of one schema entry, loaded lazily.
 
-    Connections share it (sessions/session.py). That is safe because the dicts only grow, and concurrent loads agree.
+    Connections share it (sessions/catalog_cache.py). That is safe because the dicts only grow, and concurrent loads
+    agree.
     """
 
     by_oid: dict[int, PostgreSQLTable] = field(default_factory=dict)

@@ -1,6 +1,9 @@
 """Finds the primary, begins transactions on its server, and keeps a connection's two sessions in sync (rule: sessions).
 
-Only the connection's thread uses a Router, except for cancel(). Its caller bypasses the interceptor.
+A connection is *pinned* to a session that has state which cannot be copied, such as an advisory lock or a temporary
+table. All of its statements then run in that session.
+
+Only the connection's thread uses a Router, except for cancel(). Its caller must have bypassed the interceptor.
 """
 
 from __future__ import annotations
@@ -22,13 +25,15 @@ from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.primary import failover, gate
 from raftlog.backends.postgresql.sessions.session import Session, open_remote
+from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
 from raftlog.utils import clock, forks, staleness
 
 RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
-PINGS_PER_IDLE_TIMEOUT: Final = 10  # at most, to keep the session that a busy connection is not using
+# While a connection uses one of its sessions, the other is pinged at most this often per idle_session_timeout.
+PINGS_PER_IDLE_TIMEOUT: Final = 10
 _NOT_READY: Final = (
     psycopg.OperationalError,
     errors.UndefinedTable,
@@ -41,7 +46,8 @@ STATE_LOST: Final = (
     "state. Close it, and connect again"
 )
 
-_primaries: dict[str, Primary] = {}  # by Session.database of this host: the last one that the process has seen
+# The primary that this process has seen last, by the Session.database of this host's database.
+_primaries: dict[str, Primary] = {}
 
 
 class Begun(NamedTuple):
@@ -64,10 +70,10 @@ def primary_of(session: Session) -> Primary | None:
     return decode_recent(rows[0][0]).primary if rows and rows[0][0] else None
 
 
-def _await_entry(index: int, epoch: int) -> str:
+def _await_entry_sql(index: int, epoch: int) -> str:
     """Return SQL that waits until the server has applied an entry, and returns the last three fields of a Begun.
 
-    It is a transaction of its own, because it must not fix the snapshot of the application's.
+    The wait has a transaction of its own, so that the application's transaction takes its snapshot afterwards.
     """
     return (
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
@@ -78,25 +84,29 @@ def _await_entry(index: int, epoch: int) -> str:
 class Router:
     """The sessions of one connection. `parameters` are those with which it has connected."""
 
-    def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any]) -> None:
+    def __init__(self, connection: WatchedConnection, log: TransactionLog, parameters: dict[str, Any]) -> None:
         self.log = log
         self.local = Session(connection)
-        self.last = self.local  # has run the latest transaction
+        self.last = self.local  # the session that has run the latest transaction
         self.setting_names: set[str] = set()  # of the custom settings that the project may have made
         # Whether the application has used SET or LISTEN, beyond what Django does for each new connection.
         self.has_own_state = False
-        self.is_pid_known = False  # whether it has asked for the process ID, with which it may cancel queries
+        # Whether the application has asked for the server's process ID, with which it may cancel queries.
+        self.is_pid_known = False
         self.is_failed_over = False  # whether a failover has ended the local session
         self._parameters = parameters
-        self._remote: Session | None = None
+        self._remote: Session | None = None  # on the primary's server, if that is on another host
         self._in_use = self.local  # between use() and release()
-        self._newest = self.local  # has the current settings
-        self._is_copied = True  # whether the other session has them too
-        self._must_copy = False  # whether they are known to differ, rather than only suspected to
         self._primary: Primary | None = None  # of the latest transaction
+        # Whether a session was closed although it had state that the application relies on, such as a lock.
         self._has_given_up_state = False
-        self._sets_idle_timeout = False  # whether a statement has ever set idle_session_timeout
         self._is_cancelled = False  # since begin() was called. Any thread may set it
+
+        # A statement changes the settings of one session, and use() copies them before the other one runs anything.
+        self._settings_source = self.local  # the session that has the current settings
+        self._are_settings_copied = True  # whether the other session has them too
+        self._are_settings_known_to_differ = False  # rather than only suspected to, for example after stored code
+        self._sets_idle_timeout = False  # whether a statement has ever set idle_session_timeout
 
     @property
     def is_pinned(self) -> bool:
@@ -104,7 +114,10 @@ class Router:
 
     @property
     def reads_on_primary(self) -> bool:
-        """Whether all queries run there. If the application knows the process ID, it may want to cancel them by it."""
+        """Whether even queries outside a transaction run on the primary.
+
+        An application that knows the process ID of its session there may want to cancel its queries with that ID.
+        """
         return self.is_pinned or (self.is_pid_known and staleness.allowed(0.0) != inf)
 
     @property
@@ -122,12 +135,13 @@ class Router:
             return remote
         return self.local
 
-    def cancel(self) -> Any:
+    def cancel(self) -> WatchedConnection:
         """Stop waiting for a primary, and return the raw connection whose statement is to be cancelled."""
         self._is_cancelled = True
         return self.running.connection
 
     def node_of(self, session: Session) -> str:
+        """Return the ID of the member on whose server a session is."""
         return self.log.node_id if session is self.local or self._primary is None else self._primary.node_id
 
     def note_effects(self, effects: SessionEffects) -> bool:
@@ -139,14 +153,18 @@ class Router:
         return bool(new)
 
     def settings_changed(self, session: Session, *, is_certain: bool = True) -> None:
-        self._newest = session
-        self._is_copied = False
+        """Note that a statement has changed the settings of `session` or, unless `is_certain`, may have."""
+        self._settings_source = session
+        self._are_settings_copied = False
         session.has_settings = True
-        self._must_copy |= is_certain
+        self._are_settings_known_to_differ |= is_certain
         self.has_own_state |= is_certain
 
     def discard_elsewhere(self, session: Session, words: frozenset[str]) -> None:
-        """`session` has run a DISCARD with these words. Drop what only the connection's other session keeps."""
+        """Complete a DISCARD that `session` has run, in the connection's other session. `words` are the statement's.
+
+        Only the local session listens for notifications, and the remote one may have cached values of sequences.
+        """
         if session is not self.local:
             if "all" in words:
                 self.local.run("UNLISTEN *")
@@ -155,14 +173,14 @@ class Router:
                 self._remote.run("DISCARD SEQUENCES")
 
     def use(self, session: Session) -> Session:
-        """Prepare a session for the next statement, outside a transaction. Call release() after a remote one's."""
-        if session is not self._newest and not self._is_copied:
-            session.copy_settings(self._newest, self.setting_names)
-            self._newest = self.local
-            self._is_copied = True
-            self._must_copy = False
+        """Prepare a session for the next statement, outside a transaction. If it is remote, call release() later."""
+        if session is not self._settings_source and not self._are_settings_copied:
+            session.copy_settings(self._settings_source, self.setting_names)
+            self._settings_source = self.local
+            self._are_settings_copied = True
+            self._are_settings_known_to_differ = False
             if self._sets_idle_timeout and self._remote is not None:
-                self.local.note_idle_timeout()
+                self.local.read_idle_timeout()
                 self._remote.idle_timeout = self.local.idle_timeout
         if session is not self.local:
             self.local.suspend_idle_timeout()  # a transaction may take any time
@@ -181,7 +199,7 @@ class Router:
     def keep_busy(self, session: Session) -> None:
         """Ping a session when due, so that idle_session_timeout does not end it while the other one is in use."""
         idle_time = clock.monotonic() - session.used_at
-        is_due = 0 < session.idle_timeout < idle_time * PINGS_PER_IDLE_TIMEOUT
+        is_due = session.idle_timeout > 0 and idle_time * PINGS_PER_IDLE_TIMEOUT > session.idle_timeout
         if is_due and session.status is TransactionStatus.IDLE:
             session.used_at = clock.monotonic()
             with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):  # its next use reports that
@@ -196,8 +214,8 @@ class Router:
         """Outside a transaction, raise psycopg.OperationalError if the session that pins the connection is lost."""
         if self.is_pinned:
             self.log.read_index()
-            self.last.has_ended()
-            self._require_pin(self._look_up())
+            self.last.has_ended()  # marks the session as closed if the server has ended it
+            self._require_pinned_session(self._look_up_primary())
 
     def give_up_state(self) -> None:
         """Close the connection, and keep it from being replaced until the application has closed it too."""
@@ -208,7 +226,7 @@ class Router:
         """Return whether the session whose process ID the application knows has ended."""
         return self.is_pid_known and self._remote is not None and self._remote.has_ended()
 
-    @forks.using_node  # uWSGI's master would stop its node again before that has chosen a primary
+    @forks.using_node  # otherwise uWSGI's master would stop its node again before the node has chosen a primary
     def begin(self, modes: str) -> Begun:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         self._is_cancelled = False
@@ -224,7 +242,7 @@ class Router:
                 except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
                     self._close_if_terminated(error)
                     self.roll_back()
-                    if not self._may_wait_after(error):
+                    if not self._may_retry_after(error):
                         raise
                     reason = f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
             if self._is_cancelled:
@@ -232,7 +250,7 @@ class Router:
             if clock.monotonic() > deadline:
                 raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check`")
             known = primary
-            primary = self._look_up()
+            primary = self._look_up_primary()
             if primary == known:
                 self.log.wake_node()
                 clock.sleep(RETRY_INTERVAL)
@@ -243,18 +261,18 @@ class Router:
         self.last = session
         session.connection.watch = self._watch
         self.use(session)
-        waiting = session.discard_sequences_sql(primary.epoch) + _await_entry(index, primary.epoch)
+        waiting = session.discard_sequences_sql(primary.epoch) + _await_entry_sql(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
-        begun = Begun(session, primary.epoch, *session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}"))
+        base, schema_version, can_prepare = session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}")
         session.epoch = primary.epoch
-        session.can_prepare = begun.can_prepare
-        return begun
+        session.can_prepare = can_prepare
+        return Begun(session, primary.epoch, base, schema_version, can_prepare)
 
     @forks.using_node
     def resume(self) -> Begun | None:
         """Choose the session of the latest transaction for a single write, which carries its own BEGIN.
 
-        Returns None unless that is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
+        Returns None unless the session is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
         """
         session = self.last
         # A server that ends an idle session first sends an error. Only begin() can then continue on a new one.
@@ -284,8 +302,11 @@ class Router:
             if not failover.is_failover(error, self._parameters, remote.address, remote.epoch, age, self.has_moved):
                 self.local.connection.close()
 
-    def _may_wait_after(self, error: Exception) -> bool:
-        """Return whether begin() may try again. If the connection is closed, raftlog's own error must not hide that."""
+    def _may_retry_after(self, error: Exception) -> bool:
+        """Return whether begin() may try again.
+
+        If the connection is closed, the application must get a psycopg.OperationalError. Any other error is replaced.
+        """
         is_behind = getattr(error, "sqlstate", "") == gate.BEHIND
         if not self.local.connection.closed:
             return is_behind or isinstance(error, (*_NOT_READY, PrimaryLost))
@@ -305,7 +326,7 @@ class Router:
     def has_moved(self) -> bool:
         """Return whether a new epoch has begun since the latest transaction did."""
         self.log.read_index()
-        return not self.local.connection.closed and self._look_up() != self._primary
+        return not self.local.connection.closed and self._look_up_primary() != self._primary
 
     def close(self) -> None:
         remote = self._remote
@@ -315,7 +336,7 @@ class Router:
             self._has_given_up_state |= remote.is_pinned
             remote.connection.close()
 
-    def _look_up(self) -> Primary | None:
+    def _look_up_primary(self) -> Primary | None:
         if (primary := primary_of(self.local)) is not None:
             _primaries[self.local.database] = primary
         return primary
@@ -331,19 +352,19 @@ class Router:
         if self.last is self.local:
             return
         assert self._primary is not None  # a remote session is opened only for a primary
-        latest = self._look_up()
+        latest = self._look_up_primary()
         if latest is not None and latest.address != self._primary.address:
             raise PrimaryLost(f"{latest.node_id} has become the primary; nothing was changed. Retry the transaction")
 
     def confirm_lock(self, begun: Begun) -> None:
         """Check that the server which has granted an advisory lock to this transaction is still the primary."""
         self.confirm(accepts_lease=False)
-        # confirm() relies on this host's node to end the session, but that may lack the privileges of its role.
+        # confirm() relies on this host's node to end the session, but the node may lack the privileges to do so.
         if begun.session is self.local and not begun.can_prepare:
             self.local.run(f"SELECT raftlog.require_open({begun.epoch})")
 
     def _watch(self) -> None:
-        """Confirm the primary while a statement waits, which it would do forever if that or its node were gone."""
+        """Confirm the primary while a statement waits, which could be forever if the primary or its node were gone."""
         self.log.wake_node()
         self.confirm()
 
@@ -352,10 +373,10 @@ class Router:
         return primary is not None and self.log.confirm_primary() == primary.epoch
 
     def _address_of(self, primary: Primary) -> str:
-        """Return its server's address, as in Session."""
+        """Return the Session.address of a session on the primary's server, which is "" on this host."""
         return "" if primary.node_id == self.log.node_id else primary.address
 
-    def _require_pin(self, primary: Primary | None) -> None:
+    def _require_pinned_session(self, primary: Primary | None) -> None:
         """Close the connection and raise an error if the session that pins it cannot continue on this primary.
 
         Another host may have been the primary since the session's epoch, and have granted its lock to others.
@@ -370,12 +391,12 @@ class Router:
 
     def _session_for(self, primary: Primary) -> Session:
         """Return the session on the primary's server, and open it if necessary."""
-        self._require_pin(primary)
+        self._require_pinned_session(primary)
         address = self._address_of(primary)
         if self._remote is not None and self._remote.address != address:
             self._drop_remote()
         if address and self._remote is None:
-            if self._look_up() != primary:  # connecting to a host that is gone takes seconds
+            if self._look_up_primary() != primary:  # connecting to a host that is gone takes seconds
                 raise PrimaryLost("it has been replaced")
             self._attach(open_remote(type(self.local.connection), self._parameters, address))
         return self._remote or self.local
@@ -384,7 +405,7 @@ class Router:
         """Make a new session the remote one, and note whether it needs the local session's settings."""
         local_connection = self.local.connection
         remote_connection = remote.connection
-        remote_connection.local_transaction = local_connection.local_transaction
+        remote_connection.local_transaction = local_connection.local_transaction  # type: ignore[attr-defined]
         remote_connection.watch = self._watch
         remote_connection.add_notice_handler(self._forward_notice)
         self._remote = remote
@@ -393,15 +414,16 @@ class Router:
             local_connection.pgconn.parameter_status(name) != remote_connection.pgconn.parameter_status(name)
             for name in (b"TimeZone", b"client_encoding", b"default_transaction_read_only")
         )
-        self._is_copied = not (differs or self.local.has_settings)
+        self._are_settings_copied = not (differs or self.local.has_settings)
 
     def _drop_remote(self) -> None:
         """Leave a session that is lost, or whose server is no longer the primary."""
         remote = self._remote
         assert remote is not None
-        self._has_given_up_state |= remote.is_pinned or (self._newest is remote and self._must_copy)
+        has_uncopied_settings = self._settings_source is remote and self._are_settings_known_to_differ
+        self._has_given_up_state |= remote.is_pinned or has_uncopied_settings
         self._remote = None
-        self._newest = self.local
+        self._settings_source = self.local
         self.last = self.local
         vars(remote.connection).pop("local_transaction", None)
         remote.connection.close()
@@ -417,7 +439,7 @@ class InlineRouter(Router):
 
     @forks.using_node
     def begin(self, modes: str) -> Begun:
-        base, schema_version, _ = self.local.fetch_row(f"{_await_entry(index=0, epoch=0)}; BEGIN {modes}; {START}")
+        base, schema_version, _ = self.local.fetch_row(f"{_await_entry_sql(index=0, epoch=0)}; BEGIN {modes}; {START}")
         return Begun(self.local, epoch=0, base=base, schema_version=schema_version, can_prepare=False)
 
     def check_pin(self) -> None:

@@ -16,15 +16,16 @@ WATCH_INTERVAL: Final = 0.5  # seconds
 
 
 class WatchedConnection(psycopg.Connection[Any]):
-    """Calls `watch` now and then while it waits for the server. If that raises, the connection is closed."""
+    """Calls `watch` every WATCH_INTERVAL while it waits for the server. If `watch` raises, the connection is closed."""
 
     watch: Callable[[], None] | None = None
+    has_pooler: bool  # whether it goes through a pooler such as PgBouncer. Session sets it
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
         if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
-            gen = self._reading(gen)
+            gen = self._also_reading(gen)
         if self.watch is not None:
-            gen = self._watched(gen, self.watch)
+            gen = self._with_watch(gen, self.watch)
         return super().wait(gen, *arguments, **keywords)
 
     def expire_in(self, seconds: float) -> None:
@@ -41,8 +42,12 @@ class WatchedConnection(psycopg.Connection[Any]):
         """Return whether the server has sent something that has not been read, without a round trip."""
         return self._is_ready(waiting.Wait.R)
 
-    def _reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
-        """Read while waiting to write. During COPY FROM, the server stops reading until its captured rows are read."""
+    def _also_reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
+        """Wrap one of psycopg's generators, so that it also reads from the socket while it waits to write.
+
+        During COPY FROM, the capture triggers send each row back. If the client did not read those messages, the server
+        would stop reading too, and each would wait for the other.
+        """
         ready = None
         while True:
             try:
@@ -55,7 +60,8 @@ class WatchedConnection(psycopg.Connection[Any]):
                 self.pgconn.is_busy()  # calls the notice handler
                 ready &= waiting.Ready.W
 
-    def _watched(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
+    def _with_watch(self, gen: Generator[Any, Any, Any], watch: Callable[[], None]) -> Generator[Any, Any, Any]:
+        """Wrap one of psycopg's generators, so that `watch` is called while the socket is not ready."""
         due = clock.monotonic() + WATCH_INTERVAL
         ready = None
         while True:
