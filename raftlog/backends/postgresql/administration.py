@@ -17,7 +17,8 @@ from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.schema.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
-from raftlog.backends.postgresql.snapshot.database import connected, dump
+from raftlog.backends.postgresql.snapshot.connection import connected
+from raftlog.backends.postgresql.snapshot.database import dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
 from raftlog.snapshots.file import rename_durably
 from raftlog.sql.files import load_sql
@@ -72,7 +73,7 @@ class DatabaseAdministration(Administration):
         return f"no checksum failures; {len(indexes)} indexes agree with their tables", problems
 
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
-        """The sessions are on the primary, so the query runs in a transaction, which takes it there."""
+        """The sessions are on the primary's server. The query runs in a transaction, so that it is sent there too."""
         with transaction.atomic(self.alias), self.connection.cursor() as cursor:
             cursor.execute("SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid", [pids])
             return dict(cursor.fetchall())

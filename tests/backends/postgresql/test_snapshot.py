@@ -14,6 +14,7 @@ from django.db import connections, transaction
 from raftlog.apply.administration import administration_of
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.postgresql.snapshot import database as module
+from raftlog.backends.postgresql.snapshot import pg_dump
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import SnapshotError
 from raftlog.exceptions.database import TransactionConflict
@@ -244,7 +245,7 @@ def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monk
 
 def test_a_missing_program_is_named_with_the_package_that_has_it(database, tmp_path, monkeypatch):
     stand_at(database, 7)
-    monkeypatch.setattr(module.shutil, "which", lambda name: None)
+    monkeypatch.setattr(pg_dump.shutil, "which", lambda name: None)
     with pytest.raises(SnapshotError, match=r"pg_dump is not installed.*postgresql-client"):
         snapshot_of(tmp_path / "snapshot")
     assert list(tmp_path.iterdir()) == []
@@ -414,7 +415,7 @@ def test_a_dump_is_private_whatever_the_umask(database, tmp_path):
 
 def test_the_arguments_of_pg_dump_have_no_secret(database, tmp_path, monkeypatch):
     """Every user of the host can read them in the list of processes."""
-    parameters, start, seen = module._parameters, subprocess.Popen, []
+    parameters, start, seen = pg_dump.connection_parameters, subprocess.Popen, []
 
     def watched(arguments, *, env, **options):
         service_file = Path(env["PGSERVICEFILE"])
@@ -423,7 +424,7 @@ def test_the_arguments_of_pg_dump_have_no_secret(database, tmp_path, monkeypatch
         )
         return start(arguments, env=env, **options)
 
-    monkeypatch.setattr(module, "_parameters", lambda alias: parameters(alias) | {"sslpassword": "sesame"})
+    monkeypatch.setattr(pg_dump, "connection_parameters", lambda alias: parameters(alias) | {"sslpassword": "sesame"})
     monkeypatch.setattr(subprocess, "Popen", watched)
     module.dump(ALIAS, tmp_path / "dump")
     assert seen == [(False, True, 0o600)]

@@ -17,7 +17,7 @@ from psycopg.pq import ExecStatus
 
 from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, REQUEST, Build, drop_unfinished
-from raftlog.backends.postgresql.snapshot.database import connected
+from raftlog.backends.postgresql.snapshot.connection import connected
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.raft.server.component import AskPeer, Component, request

@@ -19,26 +19,22 @@ These functions are stateless. Each runs on the caller's thread and opens its ow
 from __future__ import annotations
 
 import contextlib
-import os
-import shutil
-import subprocess
-import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, Final
+from typing import Any, Final
 
 import psycopg
 from django.db import connections
-from psycopg.conninfo import make_conninfo
-from psycopg.pq import Conninfo
-from psycopg.rows import tuple_row
 
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.snapshot import extension_tables
+from raftlog.backends.postgresql.snapshot.connection import fetch_value, snapshot_session
+from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
+from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.backends.postgresql.snapshot.sql_dump import load
 from raftlog.exceptions import SnapshotError
 from raftlog.raft.log.access import create_private
@@ -47,9 +43,9 @@ from raftlog.snapshots.space import Need, Size
 from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
-OLD: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
+OLD_SCHEMA_PREFIX: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
 
-_DUMP: Final = (
+_DUMP_OPTIONS: Final = (
     "--format=plain",
     "--encoding=UTF8",
     "--exclude-schema=raftlog",
@@ -64,13 +60,8 @@ _DUMP: Final = (
     "--no-unlogged-table-data",
     "--no-sync",
 )
-# The project may have other defaults for its role, its database or its connections.
-_OWN_SETTINGS: Final = (
-    "SET statement_timeout = 0; SET lock_timeout = 0; SET default_transaction_read_only = off; "
-    "SET default_transaction_isolation = 'read committed'; SET ROLE NONE"
-)
 _SIZE: Final = "SELECT pg_database_size(current_database())"
-_SQL: Final = load_sql(__name__, old_schema_prefix=OLD)
+_SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX)
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -78,18 +69,18 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
 
     Raises SnapshotError, OSError, and whatever `started` raises.
     """
-    with _session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
+    with snapshot_session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
         port_of(connections[alias]).begin_consistent(connection)
         started(_read_position(connection, alias))
-        snapshot = _value(connection, "SELECT pg_export_snapshot()")
-        size = _value(connection, _SIZE)
+        snapshot = fetch_value(connection, "SELECT pg_export_snapshot()")
+        size = fetch_value(connection, _SIZE)
         with path.open("ab") as file:
             arguments = (
-                *_DUMP,
+                *_DUMP_OPTIONS,
                 *extension_tables.write_rows(connection, file),
                 f"--snapshot={snapshot}",
             )
-            _pg_dump(
+            run_pg_dump(
                 connection,
                 alias,
                 *arguments,
@@ -98,7 +89,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
             )
         rows = {}
         for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
-            count = _value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
+            count = fetch_value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
             rows[extension_tables.name_in_header(schema, name)] = count
         return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
 
@@ -107,8 +98,8 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
     """Replace the contents of the database and return its new position. Raises SnapshotError, OSError."""
     port = port_of(connections[alias])
     connections[alias].close()
-    what = _failure(path, header, f"could not be installed into DATABASES[{alias!r}]")
-    with _session(alias, what) as connection, port.unblocking(connection):
+    failure = _failure_message(path, header, f"could not be installed into DATABASES[{alias!r}]")
+    with snapshot_session(alias, failure) as connection, port.unblocking(connection):
         port.end_transactions(connection)
         position, renamed = _restore(connection, alias, path, header, on_progress)
         for name in renamed:
@@ -127,7 +118,7 @@ def replace(
     alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]
 ) -> Position:
     """Like install(), after `move_aside` has made a copy of the old database."""
-    with _session(alias, f"the transactions on DATABASES[{alias!r}] could not be ended") as connection:
+    with snapshot_session(alias, f"the transactions on DATABASES[{alias!r}] could not be ended") as connection:
         port_of(connections[alias]).end_transactions(connection)  # a prepared one may have locked a table
     move_aside()
     return install(alias, path, header, on_progress)
@@ -139,9 +130,11 @@ def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
     If the database is live, a scratch database is used so that the restore holds no locks that the site needs.
     """
     with contextlib.ExitStack() as stack:
-        where = {"dbname": stack.enter_context(_scratch_database(alias))} if is_live else {}
-        what = _failure(path, header, "cannot be restored on this host")
-        connection = stack.enter_context(_session(alias, what, **where))
+        overrides = {}
+        if is_live:
+            overrides["dbname"] = stack.enter_context(scratch_database(alias))
+        failure = _failure_message(path, header, "cannot be restored on this host")
+        connection = stack.enter_context(snapshot_session(alias, failure, **overrides))
         stack.enter_context(port_of(connections[alias]).unblocking(connection))
         position, _ = _restore(connection, alias, path, header, on_progress)
         connection.execute("ROLLBACK")
@@ -153,7 +146,7 @@ def make_durable(alias: str) -> int:
 
     The state machine commits asynchronously, and one synchronous commit makes all earlier ones durable.
     """
-    with _session(alias, f"DATABASES[{alias!r}] could not be made durable") as connection:
+    with snapshot_session(alias, f"DATABASES[{alias!r}] could not be made durable") as connection:
         position = _read_position(connection, alias)
         connection.execute("SET synchronous_commit = on")
         connection.execute("SELECT pg_logical_emit_message(true, 'raftlog', '')")
@@ -163,14 +156,14 @@ def make_durable(alias: str) -> int:
 def dump(alias: str, target: Path) -> None:
     """Write the whole database to a file for pg_restore. It is not a snapshot. Raises SnapshotError, OSError."""
     create_private(target)
-    with _session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
-        _pg_dump(connection, alias, "--format=custom", f"--file={target}")
+    with snapshot_session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
+        run_pg_dump(connection, alias, "--format=custom", f"--file={target}")
 
 
 def estimated_size(alias: str) -> Size:
     """Return the size of the database. The dump is smaller because it is compressed and has no indexes."""
-    with _session(alias, f"could not determine the size of DATABASES[{alias!r}]") as connection:
-        return Size(int(_value(connection, _SIZE)))
+    with snapshot_session(alias, f"could not determine the size of DATABASES[{alias!r}]") as connection:
+        return Size(int(fetch_value(connection, _SIZE)))
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
@@ -182,31 +175,34 @@ def space_to_install(alias: str, size: Size) -> list[Need]:
 
 
 def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
-    """Rewrite one table at a time. Like apply, this cancels the transactions that block it. Raises SnapshotError."""
-    with _session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
-        before = _value(connection, _SIZE)
+    """Rewrite one table at a time. Returns the database's size in bytes before and after. Raises SnapshotError.
+
+    Like the state machine, this cancels the transactions that block it.
+    """
+    with snapshot_session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
+        before = fetch_value(connection, _SIZE)
         tables = connection.execute(_SQL["relation_sizes"]).fetchall()
         done = 0
         total = sum(size for _, size in tables)
         with port_of(connections[alias]).unblocking(connection):
             for name, size in tables:
-                _run(connection, f"VACUUM (FULL, ANALYZE) {name}", partial(on_progress, done, total))
+                _run_cancellable(connection, f"VACUUM (FULL, ANALYZE) {name}", partial(on_progress, done, total))
                 done += size
-        return before, _value(connection, _SIZE)
+        return before, fetch_value(connection, _SIZE)
 
 
 def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
-    """Run an ANALYZE or VACUUM. Apply cancels it if it blocks a schema entry, so it gets a second attempt."""
-    with _session(alias, f"{statement.sql} failed") as connection:
+    """Run an ANALYZE or VACUUM. It gets a second attempt, because a schema entry that it blocks cancels it."""
+    with snapshot_session(alias, f"{statement.sql} failed") as connection:
         connection.execute("SELECT set_config('search_path', %s, false)", (statement.search_path,))
         connection.execute("SELECT set_config('role', %s, false)", (statement.role,))
         try:
-            _run(connection, statement.sql, meanwhile)
+            _run_cancellable(connection, statement.sql, meanwhile)
         except psycopg.errors.QueryCanceled:
-            _run(connection, statement.sql, meanwhile)
+            _run_cancellable(connection, statement.sql, meanwhile)
 
 
-def _run(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], object]) -> None:
+def _run_cancellable(connection: psycopg.Connection[Any], sql: str, meanwhile: Callable[[], object]) -> None:
     """Run a long statement, and cancel it if `meanwhile` raises."""
     meanwhile()
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="raftlog-statement") as pool:
@@ -231,7 +227,7 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
         for extension, schema, is_relocatable in connection.execute(_SQL["extensions"]).fetchall()
         if schema in names
     ]
-    renamed = [f"{OLD}{number}" for number in range(len(names))]
+    renamed = [f"{OLD_SCHEMA_PREFIX}{number}" for number in range(len(names))]
     for name, new_name in zip(names, renamed, strict=True):
         connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {new_name}".encode())
     recreated = {"public", *(schema for _, schema, _ in extensions)} & set(names)
@@ -268,161 +264,16 @@ def _restore(
     project_role = port_of(connections[alias]).project_role(connection)
     with load(connection, path, header.database_bytes, on_progress, project_role):
         # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
-        connection.execute(f"ANALYZE {_value(connection, _SQL['relations_to_analyze'])}".encode())
+        connection.execute(f"ANALYZE {fetch_value(connection, _SQL['relations_to_analyze'])}".encode())
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}: use another one")
     return position, renamed
 
 
-def _failure(path: Path, header: SnapshotHeader, what: str) -> str:
-    return f"the snapshot {path}, made by {header.server}, {what}"
-
-
-@contextlib.contextmanager
-def _scratch_database(alias: str) -> Iterator[str]:
-    """Create an empty database on the same server, and drop it afterwards. Yields its name."""
-    with _session(alias, f"could not create a scratch database next to DATABASES[{alias!r}]") as connection:
-        # A fixed name lets the next run drop what a killed run left behind. The lock serializes concurrent runs.
-        oid = _value(connection, "SELECT oid FROM pg_database WHERE datname = current_database()")
-        name = f"raftlog_scratch_{oid}"
-        connection.execute("SELECT pg_advisory_lock(hashtext(%s))", (name,))
-        drop = f"DROP DATABASE IF EXISTS {name} WITH (FORCE)".encode()
-        connection.execute(drop)
-        try:
-            connection.execute(f"CREATE DATABASE {name} {_scratch_options(connection, alias)}".encode())
-        except psycopg.errors.InsufficientPrivilege as error:
-            raise SnapshotError(
-                f"a backup is verified by restoring it into a scratch database: {error}. As a superuser, run "
-                f"ALTER ROLE {quoted(connection.info.user)} CREATEDB"
-            ) from error
-        try:
-            yield name
-        finally:
-            connection.execute(drop)
-
-
-def _scratch_options(connection: psycopg.Connection[Any], alias: str) -> str:
-    """Return the options of CREATE DATABASE for a scratch database.
-
-    Prefer the template of Django's test databases, which may have extensions that only a superuser can create.
-    """
-    if template := connections[alias].settings_dict.get("TEST", {}).get("TEMPLATE"):
-        return f"TEMPLATE {quoted(template)}"
-    options = "SELECT format('ENCODING %s LC_COLLATE %L LC_CTYPE %L', encoding, datcollate, datctype) FROM pg_database"
-    current = _value(connection, f"{options} WHERE datname = current_database()")
-    default = _value(connection, f"{options} WHERE datname = 'template1'")
-    return "" if current == default else f"TEMPLATE template0 {current}"
-
-
-# Connections and programs
-
-
-@contextlib.contextmanager
-def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
-    """Open a separate connection in autocommit mode, bypassing Django and raftlog."""
-    parameters = _parameters(alias) | overrides
-    with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
-        connection.execute(_OWN_SETTINGS)
-        yield connection
+def _failure_message(path: Path, header: SnapshotHeader, problem: str) -> str:
+    return f"the snapshot {path}, made by {header.server}, {problem}"
 
 
 def _read_position(connection: psycopg.Connection[Any], alias: str) -> Position:
     return read_position(connection, f"DATABASES[{alias!r}]", psycopg.errors.UndefinedTable)
-
-
-def _value(connection: psycopg.Connection[Any], sql: str) -> Any:
-    return connection.execute(sql.encode()).fetchall()[0][0]
-
-
-def _source(alias: str) -> str:
-    """Return pg_dump's argument for the database. Every user of the host can read it, so it has no secrets."""
-    known = {option.keyword.decode() for option in Conninfo.get_defaults()} - _secret_options()
-    source = {name: value for name, value in _parameters(alias).items() if name in known}
-    return f"--dbname={make_conninfo(**source)}"
-
-
-def _secret_options() -> set[str]:
-    options = Conninfo.get_defaults()
-    return {each.keyword.decode() for each in options if each.dispchar == b"*" or each.keyword.startswith(b"scram_")}
-
-
-@contextlib.contextmanager
-def _environment(connection: psycopg.Connection[Any], alias: str) -> Iterator[dict[str, str]]:
-    """Yield the environment in which pg_dump finds the secrets that _source() omits. Raises SnapshotError.
-
-    Only the password has a variable. The others, such as `sslpassword`, need a connection service file.
-    """
-    environment = {**os.environ, "PGPASSWORD": connection.info.password or os.environ.get("PGPASSWORD", "")}
-    parameters = _parameters(alias)
-    names = sorted(name for name in _secret_options() - {"password"} if parameters.get(name))
-    if not names:
-        yield environment
-        return
-    if service := parameters.get("service") or os.environ.get("PGSERVICE"):  # libpq reads only one service
-        raise SnapshotError(
-            f"pg_dump cannot be given {', '.join(names)} privately, because DATABASES[{alias!r}] uses the connection "
-            f"service {service!r}. Move that from OPTIONS into the service file"
-        )
-    with tempfile.NamedTemporaryFile("w", prefix="raftlog-", encoding="utf-8") as file:
-        file.writelines(["[raftlog]\n", *(f"{name}={parameters[name]}\n" for name in names)])
-        file.flush()
-        yield environment | {"PGSERVICEFILE": file.name, "PGSERVICE": "raftlog"}
-
-
-def _parameters(alias: str) -> dict[str, Any]:
-    connection = connections[alias]
-    overrides = port_of(connection).node_parameters()
-    return {**connection.get_connection_params(), **overrides, "cursor_factory": psycopg.Cursor}
-
-
-def _pg_dump(
-    connection: psycopg.Connection[Any],
-    alias: str,
-    *arguments: str,
-    to: IO[bytes] | None = None,
-    meanwhile: Callable[[], object] = lambda: None,
-) -> None:
-    """Run pg_dump to completion, calling `meanwhile` periodically. Raises SnapshotError."""
-    if shutil.which("pg_dump") is None:
-        raise SnapshotError(
-            "pg_dump is not installed, but PostgreSQL snapshots require it. Install the PostgreSQL client package "
-            "(postgresql-client on Debian), in the server's version or newer"
-        )
-    command = ["pg_dump", _source(alias), *arguments]
-    with _environment(connection, alias) as environment, tempfile.TemporaryFile() as errors:
-        with subprocess.Popen(command, stdout=to, stderr=errors, env=environment) as process:
-            try:
-                while process.poll() is None:
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        process.wait(POLL)
-                    meanwhile()
-            except BaseException:
-                process.kill()
-                raise
-        if process.returncode:
-            errors.seek(0)
-            output = errors.read().decode("utf-8", "replace").strip()
-            raise SnapshotError(
-                f"pg_dump failed ({process.returncode}): {output}. "
-                "Check that pg_dump is at least as new as the server, and run `manage.py raft check`"
-            )
-
-
-@contextlib.contextmanager
-def _session(alias: str, what: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
-    """Like connected(), but convert driver errors to a SnapshotError whose message begins with `what`."""
-    try:
-        with connected(alias, **overrides) as connection:
-            yield connection
-    except psycopg.errors.InsufficientPrivilege as error:
-        hint = (
-            "the site's role must own the database (ALTER DATABASE … OWNER TO …), and the node's role must be a member "
-            "of each role that owns an object (GRANT … TO …)"
-        )
-        raise SnapshotError(f"{what}: {str(error).strip()}; {hint}") from error
-    except psycopg.Error as error:
-        if error.diag.source_function == "get_role_oid":
-            hint = "Have a superuser create that role on this host's server (CREATE ROLE …)"
-            raise SnapshotError(f"{what}: {error.diag.message_primary}. {hint}") from error
-        raise SnapshotError(f"{what}: {str(error).strip()}. See PostgreSQL's log, and try again") from error

@@ -25,27 +25,30 @@ _SET_GRANTOR: Final = re.compile(rb"^(SET|RESET) SESSION AUTHORIZATION\b", re.MU
 def prepare(connection: psycopg.Connection[Any]) -> None:
     """Call this before the dump is loaded."""
     reset_default_privileges(connection)
-    _run_each(connection, _SQL["reset_public_owner"])
+    _run_generated_sql(connection, _SQL["reset_public_owner"])
     open_schemas(connection)
 
 
 def reset_default_privileges(connection: psycopg.Connection[Any]) -> None:
     """Undo ALTER DEFAULT PRIVILEGES, which would otherwise also apply to objects that are older than it."""
-    _run_each(connection, _SQL["reset_defaults"])
+    _run_generated_sql(connection, _SQL["reset_defaults"])
 
 
 def open_schemas(connection: psycopg.Connection[Any]) -> None:
     """Let any role become an owner, which needs CREATE on the object's schema. reset_schemas() must follow."""
-    _run_each(connection, _SQL["open_schemas"])
+    _run_generated_sql(connection, _SQL["open_schemas"])
 
 
 def reset_schemas(connection: psycopg.Connection[Any]) -> None:
     """Give each schema the privileges of a new one."""
-    _run_each(connection, _SQL["reset_schemas"])
+    _run_generated_sql(connection, _SQL["reset_schemas"])
 
 
 def restore_public_schema(connection: psycopg.Connection[Any], sql: bytes) -> None:
-    """Keep its present owner if necessary: in a database from before PostgreSQL 15, it belongs to a superuser."""
+    """Run the dump's SQL for the schema `public`, unless this server refuses the owner that it names.
+
+    In a database from before PostgreSQL 15, the schema belongs to a superuser. It then keeps its present owner.
+    """
     with suppress(InsufficientPrivilege, psycopg.errors.UndefinedObject), connection.transaction():
         connection.execute(sql)
 
@@ -70,6 +73,7 @@ def create_extension(connection: psycopg.Connection[Any], sql: bytes, owner: str
         connection.execute(sql)
 
 
-def _run_each(connection: psycopg.Connection[Any], query: str) -> None:
+def _run_generated_sql(connection: psycopg.Connection[Any], query: str) -> None:
+    """Run a query whose rows are SQL, and then run that SQL."""
     for (statements,) in connection.execute(query.encode()).fetchall():
         connection.execute(statements.encode())

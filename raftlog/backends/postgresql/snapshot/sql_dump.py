@@ -15,7 +15,7 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from pathlib import Path
-from typing import IO, Any, Final, cast
+from typing import IO, Any, Final, NamedTuple, cast
 
 import psycopg
 
@@ -28,13 +28,21 @@ from raftlog.sql.tokens import TokenKind, postgresql_tokens
 
 COPY_BYTES: Final = 256 << 10
 PREAMBLE: Final = "PREAMBLE"  # the type of what precedes pg_dump's first object
-EXTENSION_ROWS: Final = "rows of an extension"  # the name of those, which precede all of the project's objects
+EXTENSION_ROWS: Final = "rows of an extension"  # the name in the headings that extension_tables.py writes
 
 # The comment that pg_dump prints before each object.
 _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
 _COPY_END: Final = b" FROM stdin;\n"
 _SETTING: Final = re.compile(rb"SET (\w+) = .*;\n")
 _SQL: Final = load_sql(__name__)
+
+
+class _DumpObject(NamedTuple):
+    """One section of a dump, from its heading to the next."""
+
+    kind: bytes  # pg_dump's type, such as TABLE or TABLE DATA
+    name: bytes
+    sql: bytes
 
 
 def heading(name: str, kind: str) -> bytes:
@@ -54,7 +62,8 @@ def load(
         gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump,
         contextlib.ExitStack() as until_loaded,
     ):
-        functions: list[str] | None = None
+        has_begun_project_rows = False
+        functions: list[str] = []  # those that have a search_path only while the dump is loaded
         for kind, name, sql in _objects(dump):
             if kind == PREAMBLE.encode():
                 _run_preamble(connection, sql)
@@ -64,10 +73,12 @@ def load(
                     are_schemas_open = False
                 privileges.restore_grants(connection, sql)
             elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
-                # From PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's path.
-                if functions is None and name != EXTENSION_ROWS.encode():
+                if not has_begun_project_rows and name != EXTENSION_ROWS.encode():
+                    has_begun_project_rows = True
+                    # From PostgreSQL 17 on, CREATE INDEX and ANALYZE ignore the session's search path, so the functions
+                    # that they may call need one of their own.
                     functions = [function for (function,) in connection.execute(_SQL["functions_without_path"])]
-                    _alter(connection, functions, "SET search_path FROM CURRENT")
+                    _alter_functions(connection, functions, "SET search_path FROM CURRENT")
                     tables = [oid for (oid,) in connection.execute(_SQL["project_tables"])]
                     until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
                 with connection.cursor() as cursor, cursor.copy(sql) as copy:
@@ -79,7 +90,7 @@ def load(
     if are_schemas_open:
         privileges.reset_schemas(connection)
     yield
-    _alter(connection, functions or [], "RESET search_path")
+    _alter_functions(connection, functions, "RESET search_path")
     connection.execute("RESET search_path")
 
 
@@ -106,8 +117,8 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
         connection.execute(sql)
 
 
-def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield each object's type, name and SQL. After a COPY, the caller reads the rows."""
+def _objects(dump: Iterable[bytes]) -> Iterator[_DumpObject]:
+    """Split a dump at its headings. If an object's SQL ends with a COPY, the caller must read the rows from `dump`."""
     kind = PREAMBLE.encode()
     name = b""
     unrestrict = b""
@@ -115,18 +126,19 @@ def _objects(dump: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, bytes]]:
     for line in dump:
         heading = _HEADING.match(line)
         if heading and not _is_in_quotes(sql := b"".join(lines)):  # a function's body may quote such a comment
-            yield kind, name, sql
+            yield _DumpObject(kind, name, sql)
             kind = heading["type"]
             name = heading["name"]
             lines = []
-        elif kind == PREAMBLE.encode() and line.startswith(b"\\restrict "):  # a command for psql, as is its counterpart
+        elif kind == PREAMBLE.encode() and line.startswith(b"\\restrict "):
+            # This line and the matching one at the end of the dump are commands for psql, so both are left out.
             unrestrict = line.replace(b"\\", b"\\un", 1)
         elif kind == b"TABLE DATA" and line.endswith(_COPY_END):
-            yield kind, name, b"".join([*lines, line])
+            yield _DumpObject(kind, name, b"".join([*lines, line]))
             lines = []
         elif line != unrestrict:
             lines.append(line)
-    yield kind, name, b"".join(lines)
+    yield _DumpObject(kind, name, b"".join(lines))
 
 
 def _is_in_quotes(sql: bytes) -> bool:
@@ -141,13 +153,13 @@ def _run_preamble(connection: psycopg.Connection[Any], sql: bytes) -> None:
     connection.execute(SEARCH_EVERY_SCHEMA)
 
 
-def _alter(connection: psycopg.Connection[Any], functions: list[str], action: str) -> None:
+def _alter_functions(connection: psycopg.Connection[Any], functions: list[str], action: str) -> None:
     for function in functions:
         connection.execute(f"ALTER FUNCTION {function} {action}".encode())
 
 
 def _rows(dump: Iterable[bytes]) -> Iterator[bytearray]:
-    """The rows of one COPY in blocks, up to the line that ends it."""
+    """Yield the rows of one COPY in blocks, up to the line that ends it."""
     block = bytearray()
     for line in takewhile(lambda line: line != b"\\.\n", dump):
         block += line
