@@ -21,7 +21,7 @@ from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.apply.batching_cursor import MetadataCursor
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.interceptor import ApplyingInterceptor, StatementInterceptor
-from raftlog.backends.postgresql.schema.concurrent_index import rule_out_unfinished
+from raftlog.backends.postgresql.schema.concurrent_index import retry_without_unfinished_indexes
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
@@ -67,7 +67,7 @@ class ApplyPort(TransactionPort):
         if connection.info.server_version >= 170000:
             transaction.execute_internally("SET transaction_timeout = 0")
         self.applier.node_id = load_settings().node_id
-        self.applier.on_error = partial(rule_out_unfinished, connection)
+        self.applier.on_error = partial(retry_without_unfinished_indexes, connection)
         transaction.unblocker = Unblocker(connection)
         transaction.unblocker.start()
 

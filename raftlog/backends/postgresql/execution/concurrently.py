@@ -60,7 +60,7 @@ def _build_index(transaction: Transaction, index: ConcurrentIndex, commit_statem
         return False
     for node_id, reason in failures.items():
         index.warn(f"it could not build the index ahead of the log ({reason})", node_id)
-    commit_statement(index.adoption(transaction.connection))
+    commit_statement(index.adoption_sql(transaction.connection))
     return True
 
 
@@ -68,9 +68,9 @@ def _drop_index(transaction: Transaction, index: ConcurrentIndex, commit_stateme
     """Commit an entry that renames the index, and then drop it. Returns False if that is not possible."""
     transaction.log.read_index()
     local = transaction.router.use(transaction.local)
-    renaming = index.renaming(local.cursor)
-    if not renaming:
+    rename_sql = index.rename_sql(local.cursor)
+    if not rename_sql:
         return False
-    commit_statement(renaming)
-    transaction.router.last.run(index.removal)
+    commit_statement(rename_sql)
+    transaction.router.last.run(index.drop_sql)
     return True

@@ -32,21 +32,23 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.apply")
 
 REQUEST: Final = "build_index"
-BUILDING: Final = "building"  # a node's answer. Otherwise it is "" or the reason why the node has no index
+# A node responds with one of these two statuses, or with the reason why it could not build the index.
+BUILDING: Final = "building"
+BUILT: Final = ""
 ASK_TIMEOUT: Final = 30.0  # seconds for this host's node to ask all others
-FIRST_PAUSE: Final = 0.05  # seconds between requests, which grow to LAST_PAUSE
-LAST_PAUSE: Final = 1.0
+MIN_PAUSE: Final = 0.05  # seconds between requests. The pause grows to MAX_PAUSE
+MAX_PAUSE: Final = 1.0
 _NOT_PLAIN_DROP: Final = "it is not a plain DROP of an index that enforces nothing"
 _SQL: Final = load_sql(__name__, unfinished_prefix=UNFINISHED_INDEX)
 
 
 class Build(msgspec.Struct, frozen=True):
-    """Asks a node to run `sql`, which creates the index `temporary`, once it has applied the entry `after`."""
+    """A request that a node build an index."""
 
-    temporary: str
-    sql: str
-    settings: dict[str, str]
-    after: int
+    temporary: str  # the index's name until an entry adopts it
+    sql: str  # the CREATE INDEX CONCURRENTLY, with that name
+    settings: dict[str, str]  # of the migration's session
+    after: int  # the log index that the node must have applied first
 
 
 class ConcurrentIndex:
@@ -56,10 +58,11 @@ class ConcurrentIndex:
         self._sql = sql
         self._temporary = UNFINISHED_INDEX + os.urandom(8).hex()
         words = Words(postgresql_tokens(sql))
+        # CREATE INDEX CONCURRENTLY [IF NOT EXISTS] name
         has_if_not_exists = words[3] == "IF" and words[4] == "NOT"
         self._name = words.tokens[6 if has_if_not_exists else min(3, len(words) - 1)]
         self._table = _table_in(sql, words)
-        self.removal = ""  # the statement that drops the index, once renaming() has been called
+        self.drop_sql = ""  # drops the index under its temporary name. rename_sql() sets it
         self.reason_to_lock = ""
         if words[0] != "CREATE":
             self.reason_to_lock = "only an index can be built ahead of the log"
@@ -73,9 +76,13 @@ class ConcurrentIndex:
         name = self._name.text.lower() if self._name.kind == TokenKind.WORD else self._name.text
         return bool(cursor.execute(_SQL["name_is_taken"], (name, self._table)).rowcount)
 
-    def renaming(self, cursor: psycopg.Cursor[Any]) -> str:
-        """For a DROP, return the statement that renames the index, or "" if it needs a lock on its table."""
+    def rename_sql(self, cursor: psycopg.Cursor[Any]) -> str:
+        """For a DROP, return the statement that gives the index its temporary name.
+
+        Returns "" if the index does not exist, or if dropping it needs a lock on its table.
+        """
         words = Words(postgresql_tokens(self._sql))
+        # DROP INDEX CONCURRENTLY [IF EXISTS] name
         position = min(5 if words[3] == "IF" else 3, len(words) - 1)
         name = self._sql[words.tokens[position].start :].rstrip("; \n")
         if words[1] != "INDEX" or words.has(("CASCADE", "RESTRICT", ",")):
@@ -89,30 +96,33 @@ class ConcurrentIndex:
         if needs_lock:
             self.reason_to_lock = _NOT_PLAIN_DROP
             return ""
-        self.removal = f"DROP INDEX CONCURRENTLY IF EXISTS {schema}.{self._temporary}"
+        self.drop_sql = f"DROP INDEX CONCURRENTLY IF EXISTS {schema}.{self._temporary}"
         return f"ALTER INDEX {name} RENAME TO {self._temporary}"
 
     def build(self, settings: dict[str, str], after: int) -> dict[str, str]:
-        """Have all nodes build the index. Returns those that have not, with the reasons. May set `reason_to_lock`."""
+        """Have all nodes build the index, and wait for them. Returns the reason for each node that has failed.
+
+        If this host's node is among them, `reason_to_lock` is set.
+        """
         sql = self._sql[: self._name.start] + self._temporary + self._sql[self._name.stop :]
         arguments = {"build": Build(self._temporary, sql, settings, after), "everywhere": True}
         node = load_settings()
-        pause = FIRST_PAUSE
+        pause = MIN_PAUSE
         try:
             while True:
-                answers = ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)
-                if BUILDING not in answers.values():
+                statuses = ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)
+                if BUILDING not in statuses.values():
                     break
                 clock.sleep(pause)
-                pause = min(1.5 * pause, LAST_PAUSE)
+                pause = min(1.5 * pause, MAX_PAUSE)
         except (RaftlogError, OSError) as error:
-            answers = {node.node_id: str(error)}
-        if failure := answers.get(node.node_id):
+            statuses = {node.node_id: str(error)}
+        if failure := statuses.get(node.node_id):
             self.reason_to_lock = f"this host's node could not build the index ({failure})"
-        return {node_id: failure for node_id, failure in answers.items() if failure}
+        return {node_id: status for node_id, status in statuses.items() if status != BUILT}
 
-    def adoption(self, connection: psycopg.Connection[Any]) -> str:
-        """Return the statement that gives the index its name."""
+    def adoption_sql(self, connection: psycopg.Connection[Any]) -> str:
+        """Return the statement that gives the built index its real name, or builds it on a host that has none."""
         name = self._sql[self._name.start : self._name.stop]
         code = SQL(_SQL["adopt_index"]).format(
             temporary=self._temporary, name=name, create=without_concurrently(self._sql)
@@ -140,11 +150,12 @@ def drop_unfinished(connection: psycopg.Connection[Any]) -> None:
         connection.execute(f"DROP INDEX IF EXISTS {name}".encode())
 
 
-def rule_out_unfinished(applying: psycopg.Connection[Any], error: psycopg.Error) -> None:
-    """Called if a statement fails on the connection that applies the log.
+def retry_without_unfinished_indexes(applying: psycopg.Connection[Any], error: psycopg.Error) -> None:
+    """Handle an error on the connection that applies the log, if an unfinished index may have caused it.
 
     An index can reject a row, for example if a value is too long for it, and other hosts may not have that index yet.
-    If there is one, this drops it, closes the connection and raises an error, so that the entry is applied again.
+    If this host has an unfinished index, this drops it, closes the connection and raises an error, so that the entry is
+    applied again.
     """
     if applying.closed or isinstance(error, (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation)):
         return

@@ -16,7 +16,7 @@ import psycopg
 from psycopg.pq import ExecStatus
 
 from raftlog.backends.postgresql.capture.settings import set_all
-from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, REQUEST, Build, drop_unfinished
+from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, BUILT, REQUEST, Build, drop_unfinished
 from raftlog.backends.postgresql.snapshot.connection import connected
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
@@ -25,9 +25,9 @@ from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 
 ABANDONED_AFTER: Final = 60.0  # seconds without a request
-CATCH_UP_WITHIN: Final = 60.0  # seconds
+CATCH_UP_TIMEOUT: Final = 60.0  # seconds for the node to apply the entries that precede the build
 PEER_TIMEOUT: Final = 3.0  # seconds
-POLL: Final = 0.05  # seconds
+POLL: Final = 0.05  # seconds between checks while the thread waits for the log or the server
 
 
 class IndexBuilder(Component):
@@ -39,30 +39,42 @@ class IndexBuilder(Component):
         self._state = service.state
         self._ask = ask
         self._lock = threading.Lock()  # protects the fields below
-        self._build: Build | None = None
-        self._answer = ""
-        self._asked_at = clock.monotonic()
+        self._build: Build | None = None  # from the latest request
+        self._status = BUILT  # of that build: BUILDING, BUILT, or the reason why it has failed
+        self._requested_at = clock.monotonic()
         self.add_thread("indexes", self._main)
 
     @request(REQUEST)
-    def _requested(self, arguments: dict[str, Any]) -> dict[str, str]:
-        """Start the "build" unless that has been done. Return the answer of this node, or those from "everywhere"."""
+    def _on_request(self, arguments: dict[str, Any]) -> dict[str, str]:
+        """Start arguments["build"] unless it has been started, and return its status by node ID.
+
+        The migration asks its own node, and sets arguments["everywhere"]. That node passes the build on to its peers,
+        and responds with their statuses too.
+        """
         build = msgspec.convert(arguments["build"], Build)
+        statuses = {self._node_id: self._start_or_renew(build)}
+        if arguments.get("everywhere"):
+            statuses |= self._ask_peers(build)
+        return statuses
+
+    def _start_or_renew(self, build: Build) -> str:
+        """Note that the migration still wants this index, and return the status of its build."""
         with self._lock:
             if build != self._build:
                 self._build = build
-                self._answer = BUILDING
+                self._status = BUILDING
                 self.wake()
-            self._asked_at = clock.monotonic()
-            answers = {self._node_id: self._answer}
-        if not arguments.get("everywhere"):
-            return answers
+            self._requested_at = clock.monotonic()
+            return self._status
+
+    def _ask_peers(self, build: Build) -> dict[str, str]:
+        statuses: dict[str, str] = {}
         for peer in list(self._state.peers):
             try:
-                answers |= self._ask(peer, REQUEST, {"build": build}, PEER_TIMEOUT)
+                statuses |= self._ask(peer, REQUEST, {"build": build}, PEER_TIMEOUT)
             except (RaftlogError, OSError) as error:
-                answers[peer] = str(error)
-        return answers
+                statuses[peer] = str(error)
+        return statuses
 
     def _main(self, set_status: Callable[[str], None]) -> None:
         while True:
@@ -70,44 +82,56 @@ class IndexBuilder(Component):
             if not self.wait_for_work(ABANDONED_AFTER):
                 return
             with self._lock:
-                build = self._build if self._answer == BUILDING else None
+                build = self._build if self._status == BUILDING else None
             if build is not None:
                 set_status("building an index")
-                answer = self._run(build)
+                status = self._run_build(build)
                 with self._lock:
-                    if build == self._build:
-                        self._answer = answer
+                    if build == self._build:  # otherwise a newer request has replaced it
+                        self._status = status
             elif self._is_abandoned():
-                # If the table is in use, the lock times out and the next iteration tries again.
-                with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:
-                    connection.execute("SET lock_timeout = 100")  # all other users of the table wait behind it
-                    drop_unfinished(connection)
+                self._drop_abandoned_indexes()
 
     def _is_abandoned(self) -> bool:
-        return clock.monotonic() - self._asked_at >= ABANDONED_AFTER
+        return clock.monotonic() - self._requested_at >= ABANDONED_AFTER
 
-    def _is_still_wanted(self, build: Build) -> bool:
-        """Pause, and return whether the index is still wanted."""
-        return not self.stopping.wait(POLL) and build == self._build and not self._is_abandoned()
+    def _drop_abandoned_indexes(self) -> None:
+        """If a table is in use, give up soon, because all its other users wait behind the DROP. _main() tries again."""
+        with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:
+            connection.execute("SET lock_timeout = 100")
+            drop_unfinished(connection)
 
-    def _run(self, build: Build) -> str:
-        """Return "" if the index is valid, and otherwise the reason."""
-        deadline = clock.monotonic() + CATCH_UP_WITHIN
+    def _run_build(self, build: Build) -> str:
+        """Catch up with the log, and create the index. Returns BUILT, or the reason for the failure."""
+        deadline = clock.monotonic() + CATCH_UP_TIMEOUT
         while self._state.raft.last_applied < build.after:
-            if not self._is_still_wanted(build) or clock.monotonic() > deadline:
+            if not self._pause_and_check(build) or clock.monotonic() > deadline:
                 return f"it has not applied entry {build.after} yet"
         try:
             with connected(self._alias) as connection:
                 set_all(connection.cursor(), build.settings, lasting=True)
-                raw = connection.pgconn
-                raw.send_query(build.sql.encode())
-                while raw.flush() or raw.is_busy():
-                    if not self._is_still_wanted(build):
-                        connection.cancel()
-                        connection.close()
-                        return "the build was cancelled"
-                    raw.consume_input()
-                failures = [each for each in iter(raw.get_result, None) if each.status != ExecStatus.COMMAND_OK]
-                return failures[0].error_message.decode(errors="replace").strip() if failures else ""
+                return self._create_index(connection, build)
         except psycopg.Error as error:
             return str(error).strip()
+
+    def _create_index(self, connection: psycopg.Connection[Any], build: Build) -> str:
+        """Run the statement through libpq's nonblocking API, so that this thread can cancel it."""
+        pgconn = connection.pgconn
+        pgconn.send_query(build.sql.encode())
+        while pgconn.flush() or pgconn.is_busy():
+            if not self._pause_and_check(build):
+                connection.cancel()
+                connection.close()
+                return "the build was cancelled"
+            pgconn.consume_input()
+
+        results = list(iter(pgconn.get_result, None))
+        for result in results:
+            if result.status != ExecStatus.COMMAND_OK:
+                return result.error_message.decode(errors="replace").strip()
+        return BUILT
+
+    def _pause_and_check(self, build: Build) -> bool:
+        """Sleep for POLL seconds. Returns False if the node is stopping, or the build is replaced or abandoned."""
+        is_stopping = self.stopping.wait(POLL)
+        return not is_stopping and build == self._build and not self._is_abandoned()

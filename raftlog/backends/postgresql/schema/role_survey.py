@@ -24,20 +24,27 @@ REFRESH_INTERVAL: Final = 60.0  # seconds
 
 
 class RoleSurvey(Component):
-    """Any thread may update `_answers`, with single operations that need no lock."""
+    """Asks the peers for their roles in the background, and remembers the answers.
+
+    Any thread may update `_answers`, with single operations that need no lock.
+    """
 
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias = settings.database
         self._state = service.state
         self._ask = ask
-        self._answers: dict[str, Any] = {}  # by peer: its last ServerRoles
+        # By peer: its last ServerRoles. They are passed on as they were received, and roles.survey() converts them.
+        self._answers: dict[str, object] = {}
         self.add_thread("roles", self._main)
 
     @request(REQUEST)
-    def _requested(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Describe this host's server, or those "everywhere". An unknown one is None."""
-        answers: dict[str, Any] = {self._node_id: None}
+    def _on_request(self, arguments: dict[str, Any]) -> dict[str, object]:
+        """Return the ServerRoles of this host by its node ID, and with arguments["everywhere"], those of all members.
+
+        The value is None for a server whose roles are unknown.
+        """
+        answers: dict[str, object] = {self._node_id: None}
         with suppress(psycopg.Error):
             answers[self._node_id] = describe_server(self._alias)
         if arguments.get("everywhere"):

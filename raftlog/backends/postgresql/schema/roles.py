@@ -53,7 +53,7 @@ class ServerRoles(msgspec.Struct, frozen=True):
     is_member: dict[str, bool]  # for each role, whether the node meets Need.MEMBERSHIP
 
 
-# By member. None: its node has not answered.
+# The roles of each member by its node ID, or None if they are unknown, for example because its node has not answered.
 Servers = Mapping[str, ServerRoles | None]
 
 _SQL: Final = load_sql(__name__)
@@ -85,7 +85,7 @@ def required_to_act_as(cursor: psycopg.Cursor[Any], role: str) -> Requirements:
 
 
 def _required_by_text(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo) -> Requirements:
-    """A statement such as REVOKE needs a role, although it leaves no trace of it."""
+    """Return the roles that a statement names. REVOKE, for example, needs a role that the schema then does not show."""
     words = set(re.findall(r"\w+", f"{sql} {sql.lower()}")) if info.word == "DO" else info.words
     if _TAKES_ROLE.isdisjoint(words):
         return {}
@@ -128,11 +128,12 @@ def describe_server(alias: str) -> ServerRoles:
 
 
 def read_roles(connection: psycopg.Connection[Any], project_role: str) -> ServerRoles:
-    """`connection` is one of the node's."""
+    """Describe a server, through a connection that has logged in as the node's role."""
     rows = connection.execute(_SQL["server_roles"]).fetchall()
     node_role = connection.info.user
-    bypasses = any(name == node_role and bypasses for name, bypasses, _ in rows)
-    return ServerRoles(node_role, project_role, bypasses, {name: is_member for name, _, is_member in rows})
+    bypasses_row_security = any(bypasses for name, bypasses, _ in rows if name == node_role)
+    memberships = {name: is_member for name, _, is_member in rows}
+    return ServerRoles(node_role, project_role, bypasses_row_security, memberships)
 
 
 def survey(log: TransactionLog) -> Servers:
@@ -171,6 +172,7 @@ def problems_of_this_host(alias: str) -> list[str]:
 
 
 def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> str:
+    """Return why a server does not meet a requirement and how to fix that, or "" if it does."""
     if server is None:
         what = "it can bypass row security" if need == Need.BYPASS else f"its server has the role {quoted(role)}"
         return f"the node has not confirmed that {what} ({reason}). Start that node and its server, or remove the host"
@@ -185,7 +187,11 @@ def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> s
 
 
 def _fix(server: ServerRoles, before_role: str, after_role: str) -> str:
-    """Never advise to give the project's role more privileges, which would defeat its access rules."""
+    """Return the advice to run a statement that has the node's role between `before_role` and `after_role`.
+
+    If the node logs in as the project's role, advise a separate role instead, because giving the project's role more
+    privileges would defeat its access rules.
+    """
     if server.node_role != server.project_role:
         return f"As a superuser, run: {before_role}{quoted(server.node_role)}{after_role}"
     name = f"{server.project_role}_node"
@@ -214,14 +220,15 @@ class RoleCheck:
         self._log = log
         self._role = settings["role"]
         self._login = settings["session_authorization"]
-        # Every host holds the present schema, so it meets these already.
+        # Every host holds the present schema, so it already meets the requirements of that schema.
         self._met = required_by_schema(cursor)
 
     def refusal(self, sql: str, info: StatementInfo) -> str:
         """Call this after the statement. Returns why it must be rolled back, or ""."""
         cursor = self._cursor
         named = _required_by_text(cursor, sql, info)
-        new = {key: reason for key, reason in (required_by_schema(cursor) | named).items() if key not in self._met}
+        required = required_by_schema(cursor) | named
+        new = {key: reason for key, reason in required.items() if key not in self._met}
         new |= required_to_act_as(cursor, self._role)
         depends_on_login = _depends_on_login(cursor, sql, info)
         if not (new or named or depends_on_login):
@@ -232,7 +239,8 @@ class RoleCheck:
                 "a statement that changes the schema cannot switch roles or name SESSION_USER, because the nodes do "
                 f"not log in as {quoted(self._login)}. Run SET ROLE as a statement of its own, and name the role"
             )
-        # An administrator may have granted something to a role on just this server, so a named one is always checked.
+        # A role that this database already uses may still be missing elsewhere, if an administrator has granted it
+        # something on just this server. Named roles are therefore always checked on the servers that have answered.
         known = {key: reason for key, reason in named.items() if key not in new}
         answered = {node_id: server for node_id, server in servers.items() if server is not None}
         problems = "\n".join([*unmet(new, servers), *unmet(known, answered)])
