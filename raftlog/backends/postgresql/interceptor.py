@@ -224,7 +224,9 @@ class StatementInterceptor:
         runs_code = transaction.current.note_statement(info)
         if runs_code:
             in_transaction.run_code(transaction, call)
-        elif info.kind is StatementKind.SCHEMA or (info.word == "TRUNCATE" and stored_code.hides_rows(session)):
+        elif info.kind is StatementKind.SCHEMA or (
+            info.word == "TRUNCATE" and stored_code.truncate_may_miss_rows(session)
+        ):
             schema_changes.run(transaction, call.as_kind(StatementKind.SCHEMA))
         elif large_statements.may_be_large(session.schema, call):
             large_statements.run(transaction, call)

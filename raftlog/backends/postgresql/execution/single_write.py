@@ -86,7 +86,7 @@ def _is_candidate(call: Call) -> bool:
 
 
 def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
-    functions, tables = schema.code()
+    functions, tables = schema.code_names()
     if not (info.calls.isdisjoint(functions) and info.words.isdisjoint(tables)):
         return False
     return info.words.isdisjoint(schema.views()) and schema.session_effects(info.words) == NO_EFFECTS

@@ -31,12 +31,13 @@ from raftlog.sql.tokens import Words, postgresql_tokens
 
 _SQL: Final = load_sql(__name__, has_rows=HAS_ROWS)
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
-_ADDED: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
+_COLUMNS_AFTER: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
 _BECOME_OWNER: Final = "SELECT set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = %s"
 _HIDDEN_ROWS_REFUSAL: Final = (
     "this transaction computes values in table {} while it changes the schema, and its role may not read all rows of "
     "that table. Run it as the table's owner"
 )
+# A statement with one of these words may change a name that appears in the text of rows.
 _RENAMES: Final = ("RENAME", "SCHEMA", "ATTRIBUTE", "DROP", "DO", "CALL", "SELECT")
 _SNAPSHOT_REFUSAL: Final = (
     "this transaction computes values in table {} while it changes the schema, and its snapshot may not show all rows "
@@ -49,13 +50,13 @@ class _TableState(NamedTuple):
 
     schema: str
     table: str
-    width: int  # including dropped columns
-    file: int
-    written: int  # rows, by this transaction
-    columns: str
-    labels: list[str]  # of its enums
+    column_count: int  # including dropped columns
+    file_node: int  # changes when the table is rewritten, truncated or refreshed
+    rows_written: int  # by this transaction
+    columns: str  # a summary of their numbers and types
+    enum_labels: list[str]  # of the enum types of its columns
     names_objects: bool  # the text of its rows depends on composite types, or on the names of database objects
-    is_locked: bool
+    is_locked: bool  # by this transaction, in a stronger mode than reading or writing rows takes
 
 
 class Altering:
@@ -65,9 +66,11 @@ class Altering:
         self._session = session
         self._cursor = session.cursor
         self._schema = session.schema
-        self._old_names: dict[int, str] = {}  # "" for a new table
-        self._changed: set[int] = set()  # those whose row images a statement may have changed
-        # Those of them with values that may differ between hosts, and how many leading columns have none.
+        # Each altered table's name before the transaction, or "" if the transaction has created it.
+        self._old_names: dict[int, str] = {}
+        # The tables whose row images a statement may have changed.
+        self._changed: set[int] = set()
+        # The tables with values that may differ between hosts -> how many of their first columns have no such values.
         self._computed: dict[int, int] = {}
 
     @property
@@ -76,32 +79,35 @@ class Altering:
 
     @contextmanager
     def statement(self, sql: str) -> Iterator[None]:
-        """Wrap a schema statement."""
+        """Wrap a schema statement, and note the tables that it has altered."""
         before = self._states()
         words = Words(postgresql_tokens(sql))
         yield
         after = self._states()
         filled: set[int] = set()
-        reshaped: set[int] = set()
+        redefined: set[int] = set()
         for oid, old in before.items():
             if (new := after.get(oid)) is None:
                 self._old_names.setdefault(oid, self._name(old))
                 continue
-            has_other_text = not set(old.labels) <= set(new.labels) or (new.names_objects and words.has(_RENAMES))
-            if not new.is_locked and (has_other_text or new.written != old.written or new.schema != old.schema):
-                self._lock(new)  # open transactions would commit rows that no longer fit
-            elif not new.is_locked:
-                continue
+            # Renaming an enum label, for example, changes the text of rows without touching or locking their table.
+            has_lost_labels = not set(old.enum_labels) <= set(new.enum_labels)
+            has_other_text = has_lost_labels or (new.names_objects and words.has(_RENAMES))
+            if not new.is_locked:
+                is_affected = has_other_text or new.rows_written != old.rows_written or new.schema != old.schema
+                if not is_affected:
+                    continue
+                self._lock(new)  # otherwise open transactions would commit rows that no longer fit
             self._old_names.setdefault(oid, self._name(old))
-            if (new.file, new.written) != (old.file, old.written):
+            if new.file_node != old.file_node or new.rows_written != old.rows_written:
                 filled.add(oid)
             elif has_other_text or new.columns != old.columns:
-                reshaped.add(oid)
+                redefined.add(oid)
         for oid in after.keys() - before.keys():
             if after[oid].is_locked:
                 self._old_names[oid] = ""
                 filled.add(oid)
-        self._note_rows(words, before, filled, reshaped)
+        self._note_rows(words, before, filled, redefined)
 
     def note_refreshed(self, oid: int) -> None:
         """Stored code has refreshed this materialized view, whose query may have other results on each host."""
@@ -109,18 +115,21 @@ class Altering:
         self._changed.add(oid)
         self._computed[oid] = 0
 
-    def _note_rows(self, words: Words, before: dict[int, _TableState], filled: set[int], reshaped: set[int]) -> None:
-        """A statement has written rows into the tables `filled`, and changed the columns of those in `reshaped`."""
-        self._changed |= filled | reshaped
+    def _note_rows(self, words: Words, before: dict[int, _TableState], filled: set[int], redefined: set[int]) -> None:
+        """Note which tables may now have values that differ between hosts.
+
+        The statement has written rows into the tables `filled`, and changed the columns of those in `redefined`.
+        """
+        self._changed |= filled | redefined
         suspects = filled if self._computed else set()  # their rows may stem from values that were computed earlier
-        if (filled or reshaped) and self._computes(words):
-            suspects = filled | reshaped
+        if (filled or redefined) and self._computes(words):
+            suspects = filled | redefined
         if not suspects:
             return
-        only_adds = words[0] == "ALTER" and not words.has(("USING", "TYPE", "EXPRESSION"))
+        only_adds_columns = words[0] == "ALTER" and not words.has(("USING", "TYPE", "EXPRESSION"))
         for (oid,) in query(self._cursor, _NOT_EMPTY, list(suspects)):
-            width = before[oid].width if only_adds and oid in before else 0
-            self._computed[oid] = min(width, self._computed.get(oid, width))
+            unaffected = before[oid].column_count if only_adds_columns and oid in before else 0
+            self._computed[oid] = min(unaffected, self._computed.get(oid, unaffected))
 
     def describe(self, *, has_snapshot: bool) -> tuple[list[Altered], list[str]]:
         """Return WriteSet.altered and Origin.views. Call this last, because it changes the transaction's settings."""
@@ -129,7 +138,8 @@ class Altering:
         states = self._states()
         rows = TableRows(self._cursor, self._schema)
         existing = {self._name(state) for state in states.values()}
-        altered = [Altered(name, EMPTY) for name in sorted({*self._old_names.values()} - existing - {""})]
+        dropped_or_renamed = {name for name in self._old_names.values() if name and name not in existing}
+        altered = [Altered(name, EMPTY) for name in sorted(dropped_or_renamed)]
         views = []
         for oid, old_name in sorted(self._old_names.items()):
             if oid not in states or not states[oid].is_locked:  # a rollback to a savepoint has undone the change
@@ -138,15 +148,17 @@ class Altering:
             table = self._schema.table(name)
             if table.is_view:
                 views.append(name)
+            # A snapshot may lack the rows that others have committed since, unless the table is new.
+            may_miss_rows = has_snapshot and old_name != ""
             if oid in self._computed:
-                if has_snapshot and old_name and not table.is_view:
+                if may_miss_rows and not table.is_view:
                     raise NotReplicable(_SNAPSHOT_REFUSAL.format(name))
                 columns = self._computed_columns(table)
                 with self._all_rows_visible(oid, name):
                     altered.append(KeptTable(rows, name).computed(columns))
             elif name == old_name and oid not in self._changed:
                 altered.append(Altered(name, None, is_unchanged=True))
-            elif self._sees_all_rows(oid) and rows.is_small(table) and not (has_snapshot and old_name):
+            elif self._sees_all_rows(oid) and rows.is_small(table) and not may_miss_rows:
                 altered.append(KeptTable(rows, name).altered(None))
             else:
                 altered.append(Altered(name, None))
@@ -155,7 +167,7 @@ class Altering:
     def _computed_columns(self, table: PostgreSQLTable) -> list[int] | None:
         """Return the positions of the columns whose values may differ between hosts, or None if any may."""
         unaffected = self._computed[table.oid]
-        added = [name for (name,) in query(self._cursor, _ADDED, table.oid, unaffected)]
+        added = [name for (name,) in query(self._cursor, _COLUMNS_AFTER, table.oid, unaffected)]
         if not unaffected:
             return None
         return [table.positions[name] for name in added if name in table.positions]
@@ -165,7 +177,10 @@ class Altering:
 
     @contextmanager
     def _all_rows_visible(self, oid: int, name: str) -> Iterator[None]:
-        """The other hosts would delete the rows that a policy hides. A table's owner can lift its policies briefly."""
+        """Let the block read all rows of a table, because the other hosts would delete those that the entry lacks.
+
+        If the current role cannot, the block runs in a savepoint as the table's owner, without forced row security.
+        """
         if self._sees_all_rows(oid):
             yield
             return

@@ -99,17 +99,17 @@ STATE: Final = "SELECT * FROM raftlog.catalog_state()"
 class Counts(NamedTuple):
     """The result of COUNT: the catalog rows that the transaction has written, even if that was rolled back."""
 
-    compared: int
-    unreadable: int
-    not_replicated: int
-    is_read_only: bool
+    compared: int  # in the catalogs that a CatalogState summarizes
+    unreadable: int  # in those that cannot be compared, because most roles may not read them
+    not_replicated: int  # in those of objects that raftlog does not replicate, such as roles
+    is_read_only: bool  # the transaction's access mode
 
 
 class CatalogState(NamedTuple):
     """The result of STATE. Its summaries change with the definition of any object of their kind."""
 
     temporary: str  # a summary of the session's temporary objects
-    permanent: str  # and of the permanent ones
+    permanent: str  # a summary of the permanent objects
     temporary_names: list[str]  # of the temporary relations
     relations: list[list[int]]  # the OID and the version of each permanent relation
 
@@ -128,6 +128,9 @@ class Refilled(NamedTuple):
 
 
 def refilled(cursor: psycopg.Cursor[Any], before: CatalogState, after: CatalogState) -> list[Refilled]:
-    """Return them in the order of their creation, in which a view follows those that it reads."""
+    """Return the relations that the transaction has truncated or refreshed between two states.
+
+    They are in the order of their creation, so that a view follows the relations that it reads.
+    """
     changed = after.changed_relations(before)
     return [Refilled(*row) for row in query(cursor, _SQL["refilled_relations"], changed)] if changed else []

@@ -51,7 +51,7 @@ class TableRows:
             yield table_schema.parse_image(text)
 
     def find(self, table_schema: PostgreSQLTable, keys: Sequence[Sequence[Any]]) -> list[StoredRow]:
-        """Return the rows with these keys. In a table without a primary key, that is at most one for each item."""
+        """Return the rows with these keys. Without a primary key, a key is a whole image and finds at most one row."""
         counts = Counter(map(tuple, keys))
         if table_schema.hidden_key:
             return self._find_by_image(table_schema, counts)
@@ -64,9 +64,9 @@ class TableRows:
         conditions: dict[int, list[str]] = {}
         for position, column in enumerate(row_sql.arrays(counts)):
             values = set(column)
-            # With lists for several of its columns, an index would be searched for every combination.
-            multiplies = position in table_schema.trailing and len(values) > 1
-            if table_schema.types[position].is_hashable and None not in values and not multiplies:
+            # With a list of values for several columns of an index, PostgreSQL would search it for every combination.
+            multiplies_searches = position in table_schema.trailing and len(values) > 1
+            if table_schema.types[position].is_hashable and None not in values and not multiplies_searches:
                 conditions[position] = list(values)
         sql = row_sql.select_by_image(table_schema, list(conditions))
         parameters = [max(counts.values()), *conditions.values(), list(map(record, counts))]
@@ -78,13 +78,13 @@ class TableRows:
         return found
 
     def is_small(self, table_schema: PostgreSQLTable) -> bool:
-        """Even a few rows take several pages, with their free space map and TOAST index."""
+        """The limit is doubled, because even a few rows take several pages with their free space map and TOAST index."""
         sql = "SELECT pg_table_size(%s::oid) <= %s"
         return bool(self._cursor.execute(sql, (table_schema.oid, 2 * altered.SMALL)).fetchall()[0][0])
 
     @contextmanager
     def old_rows_may_stay(self, table_schema: PostgreSQLTable) -> Iterator[None]:
-        """PostgreSQL checks a rewritten row like a new one."""
+        """Suspend the constraints that may reject an old row, because PostgreSQL checks a rewritten row like a new one."""
         with check_constraints.suspended(self._cursor, [table_schema.oid]):
             yield
 
@@ -99,7 +99,7 @@ class TableRows:
     def replace(
         self, table_schema: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
     ) -> None:
-        """No trigger fires, so rows that refer to these stay as they are."""
+        """Delete the `obsolete` rows and insert `images`. No trigger fires, so nothing cascades to other tables."""
         if table_schema.is_view:
             self._refill(table_schema, obsolete, images)
             return
@@ -123,18 +123,19 @@ class TableRows:
 
         If the role may not change the catalog, the view keeps the rows that its query returns on this host.
         """
-        rows = [*images, *(Counter(self.images(view)) - Counter(map(tuple, obsolete))).elements()]
+        remaining = Counter(self.images(view)) - Counter(map(tuple, obsolete))
+        rows = [*images, *remaining.elements()]
         self._cursor.execute("SAVEPOINT raftlog_view")
         try:
             self._cursor.execute("SET LOCAL allow_system_table_mods = on")
-            self._become(view, "r")
+            self._set_relkind(view, "r")
             self._cursor.execute(f"TRUNCATE ONLY {view.sql_name}".encode())
             self._insert(view, rows)
-            self._become(view, "m")
+            self._set_relkind(view, "m")
             self._cursor.execute("SET LOCAL allow_system_table_mods = off")
         except psycopg.errors.InsufficientPrivilege:
             self._cursor.execute("ROLLBACK TO raftlog_view")
         self._cursor.execute("RELEASE raftlog_view")
 
-    def _become(self, view: PostgreSQLTable, kind: str) -> None:
+    def _set_relkind(self, view: PostgreSQLTable, kind: str) -> None:
         self._cursor.execute("UPDATE pg_class SET relkind = %s WHERE oid = %s", (kind, view.oid))

@@ -36,6 +36,8 @@ IS_UNLOGGED: Final = _SQL["is_unlogged"]
 IS_REPLICATED: Final = _SQL["is_replicated"]
 HAS_ROWS: Final = _SQL["has_rows"]
 
+UNKNOWN_VERSION: Final = -1  # see Schema.version
+
 _DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
 
 
@@ -77,7 +79,7 @@ class PostgreSQLTable(TableSchema):
     is_stored: tuple[bool, ...]
     # The columns that are GENERATED ALWAYS AS IDENTITY. They count as unique, because no UPDATE can set them.
     always_identity: frozenset[int]
-    # The columns that some index has, but that none begins with.
+    # The columns that are in an index, but are not the first column of any.
     trailing: frozenset[int]
     # It has the project's own triggers, rules or policies, so a statement on it may read anything.
     is_opaque: bool
@@ -127,6 +129,13 @@ def _array_text(element: str) -> str:
     return f'{{"{escaped}"}}'
 
 
+class CodeNames(NamedTuple):
+    """The names by which a statement can reach stored code that may write."""
+
+    functions: frozenset[str]  # volatile ones, of the project or of an extension
+    tables: frozenset[str]  # and views, on which a write may run triggers or rules
+
+
 @dataclass
 class Catalog:
     """The tables as of one schema entry, loaded lazily.
@@ -148,8 +157,9 @@ class Schema:
         self._cursor = cursor
         self.project_schema = schema
         self.default_path = _array_text(schema)  # under which entries are applied, in the form of SearchPath.schemas
-        # -1: not known, or this transaction has changed the schema. Changes: refresh_to(), share(), forget().
-        self.version = -1
+        # It is also UNKNOWN_VERSION once this transaction has changed the schema.
+        # Changes: refresh_to(), share(), forget().
+        self.version = UNKNOWN_VERSION
         self._catalog = Catalog()  # the tables at `version`
 
     def refresh_to(self, version: int) -> None:
@@ -163,7 +173,7 @@ class Schema:
         self._catalog = catalog
 
     def forget(self) -> None:
-        self.version = -1
+        self.version = UNKNOWN_VERSION
         self._catalog = Catalog()
 
     def name(self, schema: str, table: str) -> str:
@@ -197,17 +207,17 @@ class Schema:
         """Replicated tables, sorted."""
         return sorted(self.name(*row) for row in query(self._cursor, _SQL["table_names"]))
 
-    def code(self) -> tuple[frozenset[str], frozenset[str]]:
-        """Return the names of the project's functions that may write, and of its tables with triggers or rules."""
-        return self._names(_SQL["volatile_functions"]), self._names(_SQL["triggered_relations"])
+    def code_names(self) -> CodeNames:
+        return CodeNames(self._names(_SQL["volatile_functions"]), self._names(_SQL["triggered_relations"]))
 
     def session_effects(self, names: frozenset[str]) -> SessionEffects:
         """Return what the project's code may leave in the session of a statement with these names."""
         catalog = self._catalog
-        effects = NO_EFFECTS
         if catalog.session_effects is None:
             functions = query(self._cursor, _SQL["function_sources"])
-            catalog.session_effects = of_stored_code(functions, query(self._cursor, _SQL["uses"]) if functions else [])
+            uses = query(self._cursor, _SQL["uses"]) if functions else []
+            catalog.session_effects = of_stored_code(functions, uses)
+        effects = NO_EFFECTS
         for name in catalog.session_effects.keys() & names:
             effects = effects.merge(catalog.session_effects[name])
         return effects
@@ -216,6 +226,7 @@ class Schema:
         return bool(self._names(_DEFERRABLE_TRIGGERS))
 
     def _names(self, sql: str) -> frozenset[str]:
+        """Return the names that a query selects. It runs only once for each version of the schema."""
         if sql not in self._catalog.names:
             self._catalog.names[sql] = frozenset(name for (name,) in query(self._cursor, sql))
         return self._catalog.names[sql]
@@ -234,22 +245,32 @@ class Schema:
         return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
 
     def _load(self, sql: str, *parameters: object) -> PostgreSQLTable:
+        """Read the table that `sql` finds from the catalog, and cache it. Raises KeyError if there is none."""
         found = query(self._cursor, sql, *parameters)
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, is_opaque, is_view = found[0]
-        rows = [_Column.of(row) for row in query(self._cursor, _SQL["columns"], oid)]
-        stored = [row for row in rows if not row.is_generated]
-        positions = {row.name: position for position, row in enumerate(stored)}
-        by_number = {row.number: position for position, row in enumerate(stored)}
+        name = self.name(schema, table)
+
+        # A column's number is PostgreSQL's attnum. Its position is its place in a row image.
+        columns = [_Column.of(row) for row in query(self._cursor, _SQL["columns"], oid)]
+        stored = [column for column in columns if not column.is_generated]
+        positions = {column.name: position for position, column in enumerate(stored)}
+        by_number = {column.number: position for position, column in enumerate(stored)}
+        always_identity = frozenset(positions[column.name] for column in stored if column.is_always_identity)
+        automatic = [column for column in stored if column.is_automatic]
+
         indexes = [_Index(*row) for row in query(self._cursor, _SQL["indexes"], oid)]
         key, unique = _key_and_unique(indexes, by_number)
-        always_identity = frozenset(positions[row.name] for row in stored if row.is_always_identity)
-        unique = unique | always_identity if key else frozenset(positions.values())
-        trailing = {number for index in indexes for number in index.numbers} - {index.numbers[0] for index in indexes}
-        name = self.name(schema, table)
-        automatic = [row for row in stored if row.is_automatic]
-        described = [name, [row.name for row in rows], [row.declared for row in rows], list(key)]
+        if key:
+            unique |= always_identity
+        else:  # the whole image identifies a row
+            unique = frozenset(positions.values())
+        indexed = {number for index in indexes for number in index.numbers}
+        trailing = indexed - {index.numbers[0] for index in indexes}
+
+        # Hosts compare a digest of this definition, to check that a table is the same as on the primary.
+        definition = [name, [column.name for column in columns], [column.declared for column in columns], list(key)]
         table_schema = PostgreSQLTable(
             name=name,
             columns=tuple(positions),
@@ -259,18 +280,18 @@ class Schema:
             foreign_keys=(),
             autoincrement=automatic[0].name if automatic else "",
             comparable={},
-            digest=hashlib.blake2b(msgspec.msgpack.encode(described), digest_size=8).digest(),
+            digest=hashlib.blake2b(msgspec.msgpack.encode(definition), digest_size=8).digest(),
             positions=positions,
             indexes=(),
             oid=oid,
             sql_name=identifier(schema, table),
-            types=tuple(row.type for row in stored),
+            types=tuple(column.type for column in stored),
             always_identity=always_identity,
             trailing=frozenset(by_number[number] for number in trailing if number in by_number),
-            is_stored=tuple(not row.is_generated for row in rows),
+            is_stored=tuple(not column.is_generated for column in columns),
             is_opaque=is_opaque,
             is_view=is_view,
-            may_name_objects=not all(_BUILT_IN_VALUE.match(row.type.name) for row in stored),
+            may_name_objects=not all(_BUILT_IN_VALUE.match(column.type.name) for column in stored),
         )
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
         self._catalog.by_name[name] = table_schema

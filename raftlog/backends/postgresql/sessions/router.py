@@ -24,6 +24,7 @@ from raftlog.apply.transactions.write_set import Primary
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.primary import failover, gate
+from raftlog.backends.postgresql.schema.table_schema import UNKNOWN_VERSION
 from raftlog.backends.postgresql.sessions.session import Session, open_remote
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
@@ -286,7 +287,7 @@ class Router:
     def can_resume(self) -> bool:
         """Whether the session of the latest transaction knows the epoch and the schema, and can prepare another."""
         session = self.last
-        if self._primary is None or session.epoch != self._primary.epoch or session.schema.version == -1:
+        if self._primary is None or session.epoch != self._primary.epoch or session.schema.version == UNKNOWN_VERSION:
             return False
         is_current = session.address == self._address_of(self._primary) and not session.connection.closed
         return is_current and session.can_prepare and not (session.is_pinned or session.has_temporary)

@@ -239,7 +239,7 @@ class Commit:
         (cursors,) = self._session.run(_HELD_CURSORS)
         for (sql,) in cursors:
             info = describe(sql)
-            functions, _ = schema.code()
+            functions = schema.code_names().functions
             calls_writer = not info.calls.isdisjoint({"nextval", "setval", *functions})
             if calls_writer or schema.needs_primary(info.words & schema.views(), frozenset()):
                 raise NotReplicable(_HELD_CURSOR_WRITES)

@@ -117,7 +117,7 @@ class CurrentTransaction:
             return False
         if info.kind is StatementKind.CODE or schema.needs_primary(named_views, frozenset()):
             return True  # such a view may call any function
-        functions, tables = schema.code()
+        functions, tables = schema.code_names()
         return not info.calls.isdisjoint(functions) or (writes and not info.words.isdisjoint(tables))
 
     def note_session_effects(self, effects: SessionEffects) -> None:

@@ -1,6 +1,12 @@
 """Runs the project's functions and triggers in a savepoint, and finds out what they did (rule: stored code).
 
-The rows that they write are captured as usual. This is about everything else, which only the catalogs show.
+The rows that such code writes are captured as usual. Its other effects show only in the catalogs, so observe() checks
+those after the statement:
+
+- A refreshed materialized view is recorded, so that every host refreshes it too.
+- After a schema change, or a TRUNCATE whose rows cannot be replicated, the statement is rolled back. The caller
+  can then run it again as a schema statement, which every host repeats.
+- A change to something that raftlog does not replicate, such as a role, is rolled back and refused.
 
 Runs in the connection's thread, inside its transaction.
 """
@@ -9,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, NamedTuple
 
 from psycopg.pq import TransactionStatus
 
@@ -23,8 +29,9 @@ from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__)
+# The cursor keeps the catalogs' state from before the statement, and is read only if they have changed.
 _BEGIN: Final = f"SAVEPOINT raftlog_code; DECLARE raftlog_before NO SCROLL CURSOR FOR {STATE}; {COUNT}"
-_KEEP: Final = "CLOSE raftlog_before; RELEASE raftlog_code"
+_RELEASE: Final = "CLOSE raftlog_before; RELEASE raftlog_code"
 _UNDO: Final = "ROLLBACK TO raftlog_code; RELEASE raftlog_code"
 
 USES_TEMPORARY_OBJECTS: Final = (
@@ -43,12 +50,19 @@ _UNREPEATABLE: Final = (
 
 
 class SchemaChanged(NotReplicable):
-    """Code has changed the schema, and was rolled back. Its statement must run on every host, if it can."""
+    """Stored code has changed the schema, so its statement was rolled back. It can only be replicated as SQL."""
 
 
-def hides_rows(session: Session) -> bool:
+class _CatalogChanges(NamedTuple):
+    """What a statement's code has done, according to a comparison of the catalogs."""
+
+    refreshed_views: list[Refilled]
+    needs_sql: bool  # whether other hosts must repeat the statement, because rows and refreshes cannot describe it
+
+
+def truncate_may_miss_rows(session: Session) -> bool:
     """Return whether a TRUNCATE cannot be replicated as the rows that it removes."""
-    return bool(session.fetch_value(_SQL["hides_rows"]))
+    return bool(session.fetch_value(_SQL["truncate_may_miss_rows"]))
 
 
 def may_have_deferred_triggers(current: CurrentTransaction) -> bool:
@@ -60,7 +74,7 @@ def may_have_deferred_triggers(current: CurrentTransaction) -> bool:
 
 @contextmanager
 def observe(current: CurrentTransaction) -> Iterator[None]:
-    """Wrap a statement that may run code. Raises SchemaChanged or NotReplicable."""
+    """Wrap a statement that may run stored code, and check its effects. Raises SchemaChanged or NotReplicable."""
     session = current.session
     before = Counts(*session.fetch_row(_BEGIN))
     try:
@@ -75,17 +89,20 @@ def observe(current: CurrentTransaction) -> Iterator[None]:
     if after.not_replicated != before.not_replicated:
         session.run(_UNDO)
         refuse_and_abort(session, _NOT_REPLICATED)
-    refreshed = _refreshed_views(session) if after.compared != before.compared else []
-    if refreshed is None or after.unreadable != before.unreadable:
+    changes = _CatalogChanges(refreshed_views=[], needs_sql=False)
+    if after.compared != before.compared:
+        changes = _compare_catalogs(session)
+    if changes.needs_sql or after.unreadable != before.unreadable:
         session.run(_UNDO)
         raise SchemaChanged(_UNREPEATABLE)
 
-    if after.is_read_only and not before.is_read_only:  # releasing the savepoint would make it read-write again
+    if after.is_read_only and not before.is_read_only:
+        # The code has made the transaction read-only. Releasing the savepoint would undo that, so it stays open.
         session.run("CLOSE raftlog_before")
         current.note_read_only_savepoint("raftlog_code")
     else:
-        session.run(_KEEP)
-    for view in refreshed:
+        session.run(_RELEASE)
+    for view in changes.refreshed_views:
         _note_refresh(current, view)
 
 
@@ -99,8 +116,12 @@ def forbid_schema_changes(current: CurrentTransaction) -> Iterator[None]:
         refuse_and_abort(current.session, str(error))
 
 
-def _refreshed_views(session: Session) -> list[Refilled] | None:
-    """Return the views that the code has refreshed, or None if its captured rows cannot describe its other effects."""
+def _compare_catalogs(session: Session) -> _CatalogChanges:
+    """Compare the catalogs with their state before the statement.
+
+    Rolls the statement back and raises NotReplicable if other hosts would have to repeat it, but lack its temporary
+    objects.
+    """
     old_rows, new_rows, temporary_rows = session.run(f"FETCH raftlog_before; {STATE}; SELECT pg_my_temp_schema() <> 0")
     before = CatalogState(*old_rows[0])
     after = CatalogState(*new_rows[0])
@@ -108,19 +129,19 @@ def _refreshed_views(session: Session) -> list[Refilled] | None:
 
     refilled = catalog_changes.refilled(session.cursor, before, after)
     views = [each for each in refilled if each.is_view]
-    has_truncated = views != refilled
-    if after.permanent == before.permanent and not (has_truncated and hides_rows(session)):
-        return views
-    if after.temporary != before.temporary or session.fetch_value(catalog_changes.USES_TEMPORARY):
+    has_truncated = any(not each.is_view for each in refilled)
+    needs_sql = after.permanent != before.permanent or (has_truncated and truncate_may_miss_rows(session))
+    if needs_sql and (after.temporary != before.temporary or session.fetch_value(catalog_changes.USES_TEMPORARY)):
         session.run(_UNDO)
         raise NotReplicable(USES_TEMPORARY_OBJECTS)
-    return None
+    return _CatalogChanges(views, needs_sql)
 
 
 def _note_refresh(current: CurrentTransaction, view: Refilled) -> None:
     """Have every host refresh a materialized view, after the rows captured so far."""
     settings = current.read_settings()
-    # The code may have had another role, and the view's query runs as its owner anyway.
+    # The code may have run under another role than the session's. No role is needed, because a view's query always
+    # runs as the view's owner.
     del settings["role"], settings["session_authorization"]
     current.start_altering().note_refreshed(view.oid)
     sql = f"REFRESH MATERIALIZED VIEW {view.sql_name} WITH {'DATA' if view.is_populated else 'NO DATA'}"

@@ -1,4 +1,4 @@
--- name: hides_rows
+-- name: truncate_may_miss_rows
 -- Whether a TRUNCATE may remove rows that its capture trigger does not see, or that the nodes cannot delete.
 SELECT
     -- The transaction's snapshot may hide rows.
