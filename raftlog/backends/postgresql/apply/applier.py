@@ -69,7 +69,7 @@ from raftlog.raft.consensus.entries import KEY
 
 BEGIN_APPLY: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
 # During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
-_AS_WHEN_IT_RAN: Final = f"SET LOCAL session_replication_role = origin; {SWITCH_OFF}"
+_WITH_TRIGGERS: Final = f"SET LOCAL session_replication_role = origin; {SWITCH_OFF}"
 _DUPLICATE: Final = 'duplicate key value violates unique constraint "{}"'
 
 _decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
@@ -90,25 +90,28 @@ class TransactionApplier(BaseApplier):
         self.settings = SessionSettings(cursor, schema)
         # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
         self.on_error: Callable[[psycopg.Error], None] = lambda error: None
-        self.notified: set[tuple[str, str]] = set()  # the channels and payloads of this transaction
+        self.notified: set[tuple[str, str]] = set()  # the channel and payload of each notification in this transaction
         self.node_id = ""  # of the node that applies the log through this connection, if any
         self.has_rows = False  # whether this connection has already committed the entry's rows (InlineCommit)
         self.command_result: CommandResult | None = None  # see TransactionPort.take_command_result()
         self.merged = MergedSteps(cursor, self.rows)  # it has steps only inside pipelined()
-        # Whether an entry since pipelined() has effects that queries see only after the commit, or a waiting caller.
+        # Whether the pipelined transaction must commit soon, because queries see the effects of one of its entries only
+        # after the commit, or because a caller waits for that entry.
         self.needs_commit = False
         self._gate: Gate | None = None
-        self._lost_epoch = 0  # the last one in which this server has lost a transaction, and so has closed its gate
+        # The last epoch in which this server has lost a transaction, and has therefore closed its gate.
+        self._lost_epoch = 0
 
     def new_entry(self, index: int, write_set: WriteSet) -> TransactionEntry:
         return TransactionEntry(self, index, write_set)
 
     def make_tables(self) -> None:
         """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
-        make_tables(self.cursor, lambda: self.create_tables(self._scan))
+        make_tables(self.cursor, lambda: self.create_tables(self._scan_fingerprints))
         self.schema.forget()
 
-    def _scan(self) -> dict[str, bytes]:
+    def _scan_fingerprints(self) -> dict[str, bytes]:
+        """Return the fingerprint of each table's present rows."""
         self.on_begin()
         self.settings.set_for_transaction()
         return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
@@ -117,7 +120,10 @@ class TransactionApplier(BaseApplier):
 
     @contextmanager
     def gate(self) -> Iterator[Gate]:
-        """Yield the gate, which has a connection of its own. An error in the block is never an entry's result."""
+        """Yield the gate, which has a connection of its own.
+
+        A database error in the block becomes an OperationalError, so that it is never taken for the entry's result.
+        """
         try:
             if self._gate is None:
                 self._gate = Gate(psycopg.Connection.connect(**parameters_of(self.connection), autocommit=True))
@@ -241,14 +247,16 @@ class TransactionEntry(BaseEntry):
         self.versions = applier.versions
         self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
         self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
-        self._differing: list[str] = []  # those of them whose rows differ from the primary's
+        self._differing: list[str] = []  # the altered tables whose rows differ from the primary's
 
     def run(self) -> ApplyResult:
         write_set = self.write_set
-        origin = self.write_set.origin
+        origin = write_set.origin
         has_rows = origin is not None and self._admit(origin)
-        if not write_set.flags & NEEDS_ONLY_PRIMARY or (origin is not None and origin.command is not None):
+        has_command_result = origin is not None and origin.command is not None
+        if has_command_result or not write_set.flags & NEEDS_ONLY_PRIMARY:
             self.applier.needs_commit = True
+        # A database that already has the transaction's rows still has to send its notifications.
         if not has_rows or write_set.flags & HAS_NOTIFICATIONS:
             self.applier.needs_commit = True
             for step in write_set.steps:
@@ -260,10 +268,13 @@ class TransactionEntry(BaseEntry):
         return APPLIED
 
     def _admit(self, origin: Origin) -> bool:
-        """Raise Refused unless the transaction may commit. Returns whether this database now has its rows."""
+        """Raise Refused unless the transaction may commit. On the primary, commit it.
+
+        Returns whether this database now has the transaction's rows, so that they need not be written.
+        """
         applier = self.applier
         recent = self.versions.open()
-        if origin.epoch != (recent.primary.epoch if recent.primary else 0):
+        if origin.epoch != _epoch_of(recent.primary):
             raise Refused(ApplyStatus.OLD_EPOCH, "the primary has changed since the transaction began")
         if origin.gid in recent.aborted:
             raise Refused(ApplyStatus.ABORTED, "the transaction was rolled back, because its commit took too long")
@@ -284,6 +295,7 @@ class TransactionEntry(BaseEntry):
         _STEPS[type(step)](self, step)
 
     def _move_sequences(self, step: SequencePositions) -> None:
+        # A sequence moves back only if no entry has changed rows since the transaction's base (rule: sequences).
         may_go_back = self.versions.open().last_data <= self.write_set.base
         for position in step.positions:
             if self.cursor.defers:
@@ -295,7 +307,8 @@ class TransactionEntry(BaseEntry):
         self.applier.use_path(step.schemas)
 
     def _notify(self, step: Notifications) -> None:
-        self.cursor.defer(notifications.SEND, [list(column) for column in zip(*step.sent, strict=True)])
+        channels_and_payloads = [list(column) for column in zip(*step.sent, strict=True)]
+        self.cursor.defer(notifications.SEND, channels_and_payloads)
         self.applier.notified.update(step.sent)
 
     def _store_fragment(self, step: Fragment) -> None:
@@ -311,7 +324,7 @@ class TransactionEntry(BaseEntry):
 
     def _change_primary(self, step: Primary) -> None:
         recent = self.versions.open()
-        if step.epoch != (recent.primary.epoch if recent.primary else 0):
+        if step.epoch != _epoch_of(recent.primary):
             raise Refused(ApplyStatus.CONFLICT, "another entry has changed the primary meanwhile")
         if self._is_primary(recent.primary) or self._is_primary(step):
             with self.applier.gate() as gate:
@@ -356,7 +369,7 @@ class TransactionEntry(BaseEntry):
 
     def _run_statement(self, step: Statement) -> None:
         with confinement.runner(self.cursor, step) as execute:
-            self.cursor.execute(_AS_WHEN_IT_RAN)
+            self.cursor.execute(_WITH_TRIGGERS)
             self.applier.settings.switch_to_origin(step.settings)
             check_constraints.run_statement(self.cursor, step.sql, execute)
             self.applier.settings.switch_back()
@@ -404,9 +417,12 @@ class TransactionEntry(BaseEntry):
         name = altered.table
         unhashed = 0
         if altered.sum is not None:
-            fingerprint = (altered.sum or EMPTY) if has_rows else adopt(self.applier.rows, altered)
-            if not (has_rows or is_view) and fingerprint != altered.sum:
-                self._differing.append(name)
+            if has_rows:
+                fingerprint = altered.sum or EMPTY
+            else:
+                fingerprint = adopt(self.applier.rows, altered)
+                if fingerprint != altered.sum and not is_view:
+                    self._differing.append(name)
         elif altered.is_unchanged:
             earlier = self.versions.table(name)
             fingerprint = earlier.fingerprint
@@ -440,6 +456,11 @@ class TransactionEntry(BaseEntry):
         tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
         table, key = row or (tables, None)
         return Unexplained(table, key, reason) if self.is_certified else None
+
+
+def _epoch_of(primary: Primary | None) -> int:
+    """Return the current epoch, which is 0 until the log has named a primary."""
+    return primary.epoch if primary else 0
 
 
 # The type of a step -> the method that applies it.

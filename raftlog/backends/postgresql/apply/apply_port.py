@@ -110,7 +110,8 @@ class ApplyPort(TransactionPort):
             raise RetryBatch(Mode.SINGLE)  # a failed batch is retried from the start
         with self._transaction.internal():
             self._ensure_open()
-            if self._repeats_notification(write_set):  # PostgreSQL sends equal ones only once in each transaction
+            # PostgreSQL sends equal notifications only once in each transaction, so a repeated one needs a new batch.
+            if self._repeats_notification(write_set):
                 raise RetryBatch(Mode.TOGETHER)
             return self.applier.apply(index, write_set, mode)
 

@@ -126,7 +126,7 @@ class BatchingCursor(psycopg.Cursor[Any]):
         result = self.connection.pgconn.exec_(message.encode(encoding))
         if result.status not in (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK):
             error = error_from_result(result, encoding)
-            # Any of the entries so far may be the cause, which only a savepoint for each can tell.
+            # Any entry of the batch may be the cause. Applying them again, each in a savepoint, shows which.
             if is_refusal(error) or isinstance(error, LockNotAvailable):
                 raise RetryBatch(Mode.GUARDED) from error
             raise error if error.sqlstate else psycopg.OperationalError(str(error))

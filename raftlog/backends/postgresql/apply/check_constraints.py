@@ -26,10 +26,10 @@ _MAY_UPDATE_CATALOG: Final = "SELECT has_table_privilege('pg_catalog.pg_constrai
 
 
 class ConstraintName(NamedTuple):
-    """Names a constraint of a TABLE or DOMAIN. `owner` and `name` are SQL."""
+    """Identifies a constraint. The fields are SQL."""
 
-    kind: str
-    owner: str
+    kind: str  # TABLE or DOMAIN
+    owner: str  # the table or domain that has the constraint
     name: str
 
     @property
@@ -59,7 +59,8 @@ def suspended(cursor: psycopg.Cursor[Any], tables: Sequence[int]) -> Iterator[bo
     yield bool(constraints)
     if not constraints:
         return
-    cursor.execute("SELECT set_config('search_path', %s, true)", [search_path])  # that of the definitions
+    # The definitions were read under this search path, which the block may have changed.
+    cursor.execute("SELECT set_config('search_path', %s, true)", [search_path])
     for named, definition, *_ in reversed(local):
         condition = definition.removesuffix(" NOT VALID")
         cursor.execute(f"{named.alter} ADD CONSTRAINT {named.name} {condition} NOT VALID".encode())
@@ -88,20 +89,21 @@ def run_statement(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str]
 
 
 def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> bool:
-    """Returns False for a statement that does anything else than to add or validate one CHECK constraint."""
+    """Add or validate a CHECK constraint although rows violate it. Returns False if `sql` does anything else."""
     words = Words(postgresql_tokens(sql))
     top = [position for position in words.at_top() if words[position] != ";"]
     keywords = [words[position] for position in top]
     if keywords[:2] not in (["ALTER", "TABLE"], ["ALTER", "DOMAIN"]) or "," in keywords:
         return False
     if keywords[-3:-1] == ["VALIDATE", "CONSTRAINT"]:
+        # ALTER TABLE [IF EXISTS] [ONLY] owner VALIDATE CONSTRAINT name
         first = next(position for position in top[2:] if words[position] not in ("IF", "EXISTS", "ONLY"))
         owner = sql[words.tokens[first].start : words.tokens[top[-4]].stop]
         name = sql[words.tokens[top[-1]].start : words.tokens[top[-1]].stop]
-        found = cursor.execute(
-            _SQL["constraints_to_validate"], ConstraintName(keywords[1], owner, name)._asdict()
-        ).fetchall()
+        named = ConstraintName(kind=keywords[1], owner=owner, name=name)
+        found = cursor.execute(_SQL["constraints_to_validate"], named._asdict()).fetchall()
     elif "CHECK" in keywords and words.has(("ADD",), ("CHECK", "CONSTRAINT")):
+        # The constraint may have no name, so it is found by comparing the catalog before and after.
         before = set(cursor.execute(_SQL["not_valid_constraints"]).fetchall())
         last = max(position for position in range(len(words)) if words[position] != ";")
         execute(f"{sql[: words.tokens[last].stop]} NOT VALID")
@@ -114,7 +116,10 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Call
 
 
 def _mark_valid(cursor: psycopg.Cursor[Any], named: ConstraintName) -> None:
-    """Only a superuser can do that without a check. For another role, a violated constraint stays NOT VALID."""
+    """Mark a constraint as valid in the catalog, without checking its rows.
+
+    Only a superuser may do that. Any other role runs VALIDATE CONSTRAINT, so a violated constraint stays NOT VALID.
+    """
     if cursor.execute(_MAY_UPDATE_CATALOG).fetchall()[0][0]:
         cursor.execute(_SQL["mark_valid"], named._asdict())
     else:
@@ -122,7 +127,7 @@ def _mark_valid(cursor: psycopg.Cursor[Any], named: ConstraintName) -> None:
 
 
 def _attempt(cursor: psycopg.Cursor[Any], run: Callable[[], object]) -> psycopg.Error | None:
-    """If the database rejects a statement of `run`, undo them all and return the error."""
+    """Call `run` in a savepoint. If the database rejects one of its statements, roll back and return the error."""
     cursor.execute("SAVEPOINT raftlog_attempt")
     try:
         run()

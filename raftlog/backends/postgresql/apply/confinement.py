@@ -1,8 +1,8 @@
 """Keeps a repeated statement from gaining the privileges of the node's role (rule: roles).
 
 SET ROLE is not enough for that, because the statement's code can run RESET ROLE. Inside a SECURITY DEFINER function,
-PostgreSQL forbids that. A statement of another login therefore runs in such a function, which its role owns and which
-exists only for that moment.
+PostgreSQL forbids that. If a statement was first run under another login than the node's, it therefore runs in such a
+function, which the statement's role owns and which exists only for that moment.
 
 This runs in the apply transaction.
 """
@@ -29,17 +29,21 @@ _SQL: Final = load_sql(__name__)
 def runner(cursor: psycopg.Cursor[Any], step: Statement) -> Iterator[Callable[[str], object]]:
     """Yield a function that runs the step's SQL. The block begins and ends in the node's role, with triggers off."""
     is_same_login = step.settings.get("session_authorization") in (None, cursor.connection.info.user)
-    if is_same_login or describe(step.sql).word == "REASSIGN":  # that runs no code, and would reassign the function
+    if is_same_login or describe(step.sql).word == "REASSIGN":
+        # REASSIGN OWNED runs no code, and would give the function itself to another role.
         yield lambda sql: cursor.execute(sql.encode())
         return
-    _create_for(cursor, step.settings["role"])
+    _create_function(cursor, step.settings["role"])
     yield lambda sql: cursor.execute(f"SELECT {_FUNCTION}({quote(sql)})".encode())
     # A temporary table could take the place of one that the node uses.
     cursor.execute(f"DISCARD TEMP; DROP FUNCTION IF EXISTS {_FUNCTION}".encode())
 
 
-def _create_for(cursor: psycopg.Cursor[Any], role: str) -> None:
-    """Only a role that may create a function in the schema can be made its owner."""
+def _create_function(cursor: psycopg.Cursor[Any], role: str) -> None:
+    """Create the function with `role` as its owner.
+
+    PostgreSQL requires a new owner to have CREATE on the schema, so a role that lacks it gets it for that moment.
+    """
     ((may_create,),) = cursor.execute("SELECT has_schema_privilege(%s, 'raftlog', 'CREATE')", [role]).fetchall()
     statements = [_SQL["run_confined_function"], f"ALTER FUNCTION {_FUNCTION} OWNER TO {quoted(role)}"]
     if not may_create:

@@ -30,6 +30,8 @@ class _Move(NamedTuple):
 
 @dataclass
 class _TableSteps:
+    """The inserts and updates that have been collected for one table."""
+
     inserted: list[list[Any]] = field(default_factory=list)
     updates: dict[tuple[int, ...], Updates] = field(default_factory=dict)  # by their columns
     updated_keys: set[tuple[Any, ...]] = field(default_factory=set)
@@ -43,13 +45,13 @@ class MergedSteps:
         self._rows = rows
         self._tables: dict[PostgreSQLTable, _TableSteps] = {}
         self._moves: dict[str, list[_Move]] = {}  # by sequence, in order
-        self.markers: list[str] = []  # the gids of those to delete
+        self.markers: list[str] = []  # the gids of the committed transactions, whose markers are to be deleted
 
     def add(self, table: PostgreSQLTable, step: Inserts | Updates | Deletes) -> None:
         """Raises Refused, as RowWriter.write() does."""
         if isinstance(step, Inserts) and all(len(image) == len(table.columns) for image in step.rows):
             self._steps_of(table).inserted += step.rows
-        elif isinstance(step, Updates) and table.unique.isdisjoint(step.columns) and _is_complete(table, step):
+        elif isinstance(step, Updates) and table.unique.isdisjoint(step.columns) and _can_merge(table, step):
             self._add_updates(table, step)
         else:
             self._flush_table(table)
@@ -74,7 +76,7 @@ class MergedSteps:
         for table in list(self._tables):
             self._flush_table(table)
         for name, moves in self._moves.items():
-            for move in _decisive(moves):
+            for move in _decisive_moves(moves):
                 self._cursor.defer(sequences.MOVE, [name, *move])
         if self.markers:
             self._cursor.defer("DELETE FROM raftlog.markers WHERE gid = ANY(%s::text[])", [self.markers])
@@ -97,9 +99,12 @@ class MergedSteps:
         return RowWriter(self._cursor, self._rows, table, may_differ=False)
 
 
-def _is_complete(table: PostgreSQLTable, step: Updates) -> bool:
-    """Whether writing the step needs no query and cannot raise, because an error could not be traced to its entry."""
-    width = len(table.key) + 1 + len(step.columns)
+def _can_merge(table: PostgreSQLTable, step: Updates) -> bool:
+    """Return whether the step can be written without a query, and without raising an exception.
+
+    A merged step is written later, when an exception could no longer be traced to its entry.
+    """
+    width = len(table.key) + 1 + len(step.columns)  # the key, the old row's hash and the new values
     has_columns = bool(step.columns) and all(0 <= position < len(table.columns) for position in step.columns)
     if not has_columns or any(len(row) != width for row in step.rows):
         return False
@@ -107,7 +112,7 @@ def _is_complete(table: PostgreSQLTable, step: Updates) -> bool:
     return has_only_text and carries_old_rows(table, step)
 
 
-def _decisive(moves: list[_Move]) -> list[_Move]:
+def _decisive_moves(moves: list[_Move]) -> list[_Move]:
     """Return the moves that decide where a sequence ends up, whether it ascends, descends or cycles."""
     positions = range(len(moves))
     highest = max(positions, key=lambda at: (moves[at].last, moves[at].is_called))

@@ -20,21 +20,25 @@ from raftlog.utils.redaction import key_without_secrets
 
 
 def carries_old_rows(table: PostgreSQLTable, step: Updates | Deletes) -> bool:
-    """Return whether the step has the images that a query should find (rule: predicted results)."""
+    """Return whether the step includes its old rows, so that apply need not query them (rule: predicted results)."""
     if len(step.old) != len(step.rows):
         return False
     return all(row[len(table.key)] == row_hash(old) for row, old in zip(step.rows, step.old, strict=True))
 
 
 class RowWriter:
-    """Writes to one table. `may_differ` is for a schema entry, whose computed values are only adopted at its end."""
+    """Writes to one table.
+
+    With `may_differ`, an old row need only have the right key. A schema entry needs that, because its statements may
+    compute other values on this host, and the primary's values are adopted only at its end.
+    """
 
     def __init__(self, cursor: BatchingCursor, rows: TableRows, table: PostgreSQLTable, *, may_differ: bool) -> None:
         self._cursor = cursor
         self._rows = rows
         self._table = table
         self._may_differ = may_differ
-        self._width = len(table.key)  # in a row of a step, the key is followed by the hash and the new values
+        self._key_width = len(table.key)  # a step's row has the key, the old row's hash and the new values
 
     def write(self, step: Inserts | Updates | Deletes) -> None:
         """Raises Refused, before it changes anything, if an old row is missing or has changed."""
@@ -62,10 +66,11 @@ class RowWriter:
 
     def _update(self, step: Updates) -> None:
         columns = tuple(step.columns)
-        width = self._width
+        key_width = self._key_width
         if self._is_predicted(step):
             rows = [
-                [*row[width + 1 :], *row[:width], record(old)] for row, old in zip(step.rows, step.old, strict=True)
+                [*row[key_width + 1 :], *row[:key_width], record(old)]
+                for row, old in zip(step.rows, step.old, strict=True)
             ]
             if len(rows) == 1:
                 self._cursor.defer(row_sql.update_if_unchanged(self._table, columns), rows[0], CHANGES_A_ROW)
@@ -74,7 +79,7 @@ class RowWriter:
                 self._cursor.defer(sql, [*row_sql.arrays(rows), len(rows)])
             return
         found = self._find(step.rows)
-        given = ([stored.address, *row[width + 1 :]] for stored, row in zip(found, step.rows, strict=True))
+        given = ([stored.address, *row[key_width + 1 :]] for stored, row in zip(found, step.rows, strict=True))
         self._cursor.defer(row_sql.update_by_address(self._table, columns), row_sql.arrays(given))
 
     def _delete(self, step: Updates | Deletes) -> list[Image]:
@@ -82,16 +87,17 @@ class RowWriter:
         if self._is_predicted(step):
             sql = row_sql.delete_if_unchanged(self._table)
             for row, old in zip(step.rows, step.old, strict=True):
-                self._cursor.defer(sql, [*row[: self._width], record(old)], CHANGES_A_ROW)
+                self._cursor.defer(sql, [*row[: self._key_width], record(old)], CHANGES_A_ROW)
             return step.old
         found = self._find(step.rows)
         self._cursor.defer(row_sql.delete_by_address(self._table), [[stored.address for stored in found]])
         return [stored.image for stored in found]
 
     def _reinsert(self, step: Updates) -> None:
+        """Update rows by deleting them all, and then inserting them with their new values."""
         images = [list(image) for image in self._delete(step)]
         for image, row in zip(images, step.rows, strict=True):
-            for position, value in zip(step.columns, row[self._width + 1 :], strict=True):
+            for position, value in zip(step.columns, row[self._key_width + 1 :], strict=True):
                 image[position] = value
         self._insert(images)
 
@@ -100,21 +106,25 @@ class RowWriter:
 
     def _find(self, rows: list[list[Any]]) -> list[StoredRow]:
         """Return a different stored row for each of `rows`. The hash tells apart those that share a deferrable key."""
-        keys = [tuple(row[: self._width]) for row in rows]
+        keys = [tuple(row[: self._key_width]) for row in rows]
         by_hash = defaultdict(list)
         for stored in self._rows.find(self._table, keys):
             by_hash[row_hash(stored.image)].append(stored)
         matches = []
         for row in rows:
-            with_same_hash = by_hash.get(row[self._width])
+            with_same_hash = by_hash.get(row[self._key_width])
             matches.append(with_same_hash.pop() if with_same_hash else None)
-        others = defaultdict(list)
+
+        unmatched_by_key = defaultdict(list)
         for unmatched in by_hash.values():
             for stored in unmatched:
-                others[self._table.key_of(stored.image)].append(stored)
-        return [match or self._differing(key, others[key]) for key, match in zip(keys, matches, strict=True)]
+                unmatched_by_key[self._table.key_of(stored.image)].append(stored)
+        return [
+            match or self._take_differing(key, unmatched_by_key[key]) for key, match in zip(keys, matches, strict=True)
+        ]
 
-    def _differing(self, key: tuple[Any, ...], with_key: list[StoredRow]) -> StoredRow:
+    def _take_differing(self, key: tuple[Any, ...], with_key: list[StoredRow]) -> StoredRow:
+        """No stored row has the expected hash. Take one of `with_key` if rows may differ, or else raise Refused."""
         if with_key and self._may_differ:
             return with_key.pop()
         name = self._table.name

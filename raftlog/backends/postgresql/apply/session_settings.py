@@ -19,12 +19,12 @@ from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
 from raftlog.backends.postgresql.schema.table_schema import Schema
 
-# Without row_security, a policy that applies to the node raises an error instead of hiding rows.
+# With row_security off, a policy that applies to the node raises an error instead of hiding rows.
 _FOR_ENTRIES: Final = (
     f"{SET_CANONICAL}; SET LOCAL session_replication_role = replica; SET LOCAL row_security = off; {SWITCH_OFF}"
 )
-# Setting session_replication_role in each transaction would discard all query plans. A plan that is kept must also suit
-# its table after that has grown, so it must use an index.
+# These stay in the session, because setting session_replication_role in each transaction would discard all query plans.
+# A plan that is kept must still be fast after its table has grown, so the planner is made to use indexes.
 _FOR_PIPELINE: Final = CANONICAL | {
     "role": "none",
     "session_replication_role": "replica",
@@ -75,7 +75,10 @@ class SessionSettings:
         self.are_set = False
 
     def switch_back(self) -> None:
-        """Keep the statement's search path, because rows of the tables that it altered may be rewritten."""
+        """Restore the settings for entries after switch_to_origin(), except for the search path.
+
+        The statement's path stays in effect, because rows of the tables that it has altered may be rewritten next.
+        """
         self._cursor.execute(_FOR_ENTRIES.encode())
         self.are_set = True
         self.path = None

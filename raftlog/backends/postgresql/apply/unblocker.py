@@ -46,23 +46,23 @@ class Unblocker(threading.Thread):
         self._stopping = threading.Event()
         # A new object for each open transaction, or None. Its identity tells whether the previous check saw the same
         # transaction. The connection's thread assigns it without a lock.
-        self._open: object = None
-        self.timeout = BLOCKING_TIMEOUT  # likewise, for that transaction
+        self._open_transaction: object = None
+        self.timeout = BLOCKING_TIMEOUT  # for the open transaction, and also assigned without a lock
         self._exempts_readers = exempts_readers
 
     def on_begin(self, timeout: float = BLOCKING_TIMEOUT) -> None:
-        self._open = object()
+        self._open_transaction = object()
         self.timeout = timeout
 
     def on_end(self) -> None:
-        self._open = None
+        self._open_transaction = None
 
     def stop(self) -> None:
         self._stopping.set()
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Run the thread for the duration of one block."""
+        """Run the thread for the duration of one block, in which no blocker gets any extra time, not even a reader."""
         self._exempts_readers = False
         self.start()
         self.on_begin(0.0)
@@ -89,18 +89,19 @@ class Unblocker(threading.Thread):
                 self._stopping.wait(RECONNECT_AFTER)
 
     def _watch(self, connection: psycopg.Connection[Any]) -> None:
-        seen = self._open
+        """Check for blockers until stop(). A transaction is checked only once it has been open for a whole interval."""
+        last_seen = self._open_transaction
         blocking_since: dict[int, float] = {}  # by pid
         while not self._stopping.wait(CHECK_INTERVAL):
             now = clock.monotonic()
             blockers = []
-            if seen is not None and seen is self._open:
+            if last_seen is not None and last_seen is self._open_transaction:
                 waited = {pid: now - since for pid, since in blocking_since.items()}
                 overdue = [pid for pid, seconds in waited.items() if seconds >= self.timeout]
                 arguments = {"overdue": overdue, "waited": json.dumps(waited), "exempts_readers": self._exempts_readers}
                 blockers = connection.execute(_SQL["terminate_blockers"], arguments | {"pid": self._pid}).fetchall()
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
-            seen = self._open
+            last_seen = self._open_transaction
             for pid, name, state, was_signalled in blockers:
                 if was_signalled:  # its statement is not logged, because that includes the parameters
                     logger.warning(

@@ -36,10 +36,14 @@ from raftlog.backends.postgresql.capture.triggers import CAPTURED
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.exceptions.database import NotReplicable
 
+# What the write set needs besides rows. The server reports only a note's number, at its place among the rows.
 Note = Statement | Replay | Notifications
-START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # it takes no snapshot
-_NOTIFICATION: Final = 0  # the number of the note that stands for any notification, whose rows are channel and payload
-_PER_STEP: Final = 250  # notifications, each of up to 8 kB
+START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # begins capture, without fixing the transaction's snapshot
+# All notifications are reported as the note with this number, with the channel in `before` and the payload in `after`.
+_NOTIFICATION: Final = 0
+_NOTIFICATIONS_PER_STEP: Final = 250  # each has up to 8 kB
+_NOTE: Final = "S"  # values of Change.kind
+_TRUNCATE: Final = "T"
 _OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
 _CAPTURED: Final = CAPTURED.encode()
 _NOT_WRITTEN: Final = (
@@ -48,7 +52,8 @@ _NOT_WRITTEN: Final = (
 )
 
 # The OID of a table -> the kind of a row change -> how many the server has counted, or None if that is unknown.
-_decode_counts = msgspec.json.Decoder(dict[int, dict[str, int] | None]).decode
+RowCounts = dict[int, dict[str, int] | None]
+_decode_counts = msgspec.json.Decoder(RowCounts).decode
 
 
 class Capture:
@@ -58,7 +63,7 @@ class Capture:
         self._cursor = cursor
         self._schema = schema
         self._last_note = _NOTIFICATION  # the number of the newest note; it only grows
-        # psycopg's handler calls the project's, which must not see the triggers' messages.
+        # psycopg's notice handler calls the project's handlers, which must not see the triggers' messages.
         pgconn = cursor.connection.pgconn
         self._psycopg_handler = pgconn.notice_handler
         pgconn.notice_handler = self._on_notice
@@ -72,7 +77,8 @@ class Capture:
         self._stack = ChangeStack()
         self._failure: BaseException | None = None  # why the stack is incomplete
         self._notes: dict[int, Note] = {_NOTIFICATION: Notifications([])}  # by number
-        self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}  # by (number of the last schema statement, OID)
+        # (the note of the last schema statement before a row, the OID of the row's table) -> the table at that time
+        self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}
 
     def _on_notice(self, notice: PGresult) -> None:
         if notice.error_field(DiagnosticField.SQLSTATE) != _CAPTURED:
@@ -86,12 +92,13 @@ class Capture:
             self._failure = self._failure or error
 
     def _add(self, notice: PGresult) -> None:
-        below, top, kind, number, path = _text(notice, DiagnosticField.MESSAGE_PRIMARY).split(" ", 4)
+        previous_top, top, kind, number, path = _text(notice, DiagnosticField.MESSAGE_PRIMARY).split(" ", 4)
         before = _text(notice, DiagnosticField.MESSAGE_DETAIL)
         after = _text(notice, DiagnosticField.MESSAGE_HINT)
         change = Change(top, kind, int(number), before, after, path)
-        self.has_writes |= (change.kind, change.number) != ("S", _NOTIFICATION)
-        self._stack.unwind(below)
+        is_notification = change.kind == _NOTE and change.number == _NOTIFICATION
+        self.has_writes |= not is_notification
+        self._stack.unwind(previous_top)
         self._stack.push(change)
 
     @property
@@ -126,7 +133,7 @@ class Capture:
         """Resolve the schemas of the rows captured so far, because the next statement may change them."""
         if self.has_changes:
             self.verify(self._read_top())
-            for _ in self._with_schemas():
+            for _ in self._with_schemas():  # fills _old_schemas
                 pass
         self._schema.forget()
 
@@ -142,25 +149,23 @@ class Capture:
 
         The schemas are added while the changes are iterated. `counts` is from raftlog.transaction_effects(). The
         iteration ends with NotReplicable if more rows were reported than the server has counted, because any role can
-        send the triggers' messages, and the other hosts would write what it has invented.
+        send the triggers' messages, and the other hosts would then write rows that the primary does not have.
         """
         table_schemas: dict[int, TableSchema] = {}
         return self._parse(_decode_counts(counts or "{}"), table_schemas), table_schemas
 
-    def _parse(
-        self, counts: dict[int, dict[str, int] | None], table_schemas: dict[int, TableSchema]
-    ) -> Iterator[Captured]:
+    def _parse(self, counts: RowCounts, table_schemas: dict[int, TableSchema]) -> Iterator[Captured]:
         numbers: dict[PostgreSQLTable, int] = {}
         reported: Counter[tuple[int, str]] = Counter()  # by the OID of a table, and the kind of change
         notified: dict[tuple[str, str], None] = {}  # as in PostgreSQL, a transaction sends each only once
-        path_of_apply = self._schema.default_path
+        path_of_apply = self._schema.default_path  # the search path that the other hosts will have at this point
         for change, subject in self._with_schemas():
             if isinstance(subject, Notifications):
                 notified[change.before, change.after] = None
             elif not isinstance(subject, PostgreSQLTable):
                 path_of_apply = ""  # apply continues under the statement's own path
                 yield subject
-            elif change.kind != "T":
+            elif change.kind != _TRUNCATE:
                 reported[change.number, change.kind] += 1
                 _check_count(subject, change, reported[change.number, change.kind], counts)
                 if change.path and change.path != path_of_apply:
@@ -172,14 +177,14 @@ class Capture:
                 table_schemas[number] = subject
                 yield _OPERATIONS[change.kind], number, old + new
         sent = list(notified)
-        for start in range(0, len(sent), _PER_STEP):
-            yield Notifications(sent[start : start + _PER_STEP])
+        for start in range(0, len(sent), _NOTIFICATIONS_PER_STEP):
+            yield Notifications(sent[start : start + _NOTIFICATIONS_PER_STEP])
 
     def _with_schemas(self) -> Iterator[tuple[Change, PostgreSQLTable | Note]]:
         """Yield each change, with its note or its table's schema at the time."""
         last_statement = 0
         for change in self._stack:
-            if change.kind == "S":
+            if change.kind == _NOTE:
                 if (note := self._notes.get(change.number)) is None:
                     raise NotReplicable(INCOMPLETE)
                 if isinstance(note, Statement):
@@ -195,10 +200,14 @@ def _text(notice: PGresult, field: DiagnosticField) -> str:
     return (notice.error_field(field) or b"").decode()
 
 
-def _check_count(
-    table: PostgreSQLTable, change: Change, reported: int, counts: dict[int, dict[str, int] | None]
-) -> None:
-    """The server also counts rows that were rolled back, so it may have counted more than were reported."""
-    of_table = counts.get(change.number, {})
-    if of_table is not None and reported > (counted := of_table.get(change.kind, 0)):
+def _check_count(table: PostgreSQLTable, change: Change, reported: int, counts: RowCounts) -> None:
+    """Raise NotReplicable if more changes of this kind were reported for the table than the server has counted.
+
+    Fewer are normal, because the server also counts rows that were rolled back.
+    """
+    by_kind = counts.get(change.number, {})
+    if by_kind is None:
+        return
+    counted = by_kind.get(change.kind, 0)
+    if reported > counted:
         raise NotReplicable(_NOT_WRITTEN.format(table=table.name, reported=reported, counted=counted))

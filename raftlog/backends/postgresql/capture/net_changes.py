@@ -32,6 +32,7 @@ class _NetChanges:
         self._written: dict[Image, list[Image | None]] = {}
 
     def change(self, old: Image | None, new: Image | None) -> None:
+        """Add a row change. `old` is None for an INSERT, and `new` is None for a DELETE."""
         original = old
         if old is not None and (originals := self._written.get(old)):
             original = originals.pop()
@@ -74,7 +75,7 @@ class NetStepBuilder(StepBuilder):
             return
         self._flush()
         super()._add_step(step)
-        self._path_of_steps = None  # a statement has its own
+        self._path_of_steps = None  # a statement is applied under its own search path
 
     def _add_row(self, operation: int, number: int, values: tuple[Any, ...]) -> None:
         if number in self._pending and self._pending[number].search_path != self._path_of_rows:
@@ -87,7 +88,7 @@ class NetStepBuilder(StepBuilder):
         elif operation == DELETE:
             changes.change(values, None)
         else:
-            width = len(values) // 2
+            width = len(values) // 2  # an update has the old image, followed by the new one
             changes.change(values[:width], values[width:])
 
     def _flush(self) -> None:
@@ -105,7 +106,9 @@ class NetStepBuilder(StepBuilder):
         for old, new in changes.written():
             if old is None:
                 inserted.append(list(new))
-            elif table_schema.hidden_key:  # all such rows are then found in one pass over the table
+            elif table_schema.hidden_key:
+                # Without a primary key, an update becomes a delete and an insert, so that apply finds all old rows in
+                # one pass over the table.
                 deleted.append(old)
                 inserted.append(list(new))
             else:
@@ -115,20 +118,25 @@ class NetStepBuilder(StepBuilder):
             self.steps.append(SearchPath(changes.search_path))
         if deleted:
             rows = [[*table_schema.key_of(old), row_hash(old)] for old in deleted]
-            self.steps.append(Deletes(table, rows, self._to_send(table_schema, deleted)))
+            self.steps.append(Deletes(table, rows, self._old_images_to_send(table_schema, deleted)))
         for columns, pairs in _by_columns(table_schema, updated).items():
             rows = [[*table_schema.key_of(old), row_hash(old), *(new[at] for at in columns)] for old, new in pairs]
-            old_images = self._to_send(table_schema, [old for old, _ in pairs])
+            old_images = self._old_images_to_send(table_schema, [old for old, _ in pairs])
             self.steps.append(Updates(table, list(columns), rows, old_images))
         if inserted:
             self.steps.append(Inserts(table, inserted))
 
-    def _to_send(self, table_schema: TableSchema, old_images: list[Image]) -> list[Image]:
+    def _old_images_to_send(self, table_schema: TableSchema, old_images: list[Image]) -> list[Image]:
         """Return the old images of a step, or [] if apply should read them (rule: predicted results)."""
         if table_schema.hidden_key or self._old_row_bytes > OLD_ROW_BYTES:
             return []
-        self._old_row_bytes += sum(sum(map(length_hint, image), len(image)) for image in old_images)
+        self._old_row_bytes += sum(map(_approximate_size, old_images))
         return old_images if self._old_row_bytes <= OLD_ROW_BYTES else []
+
+
+def _approximate_size(image: Image) -> int:
+    """Return the length of the values, plus one for each. length_hint() is 0 for a NULL, where len() would fail."""
+    return sum(map(length_hint, image)) + len(image)
 
 
 def _by_columns(

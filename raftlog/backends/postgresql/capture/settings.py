@@ -22,7 +22,7 @@ from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__)
 RESET: Final = "RESET SESSION AUTHORIZATION; RESET ALL"
-# A template for a query, which is the second of three statements.
+# A template that switches JIT off, runs a query, and restores the setting. The query has the second result.
 _WITHOUT_JIT: Final = (
     "SELECT set_config('raftlog.jit', current_setting('jit'), true), set_config('jit', 'off', true); {}; "
     "SELECT set_config('jit', current_setting('raftlog.jit'), true)"
@@ -36,10 +36,14 @@ def read(cursor: psycopg.Cursor[Any], names: Iterable[str]) -> dict[str, str]:
 
 
 def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str], *, lasting: bool = False) -> None:
-    """Set these, and all others to PostgreSQL's built-in values, for the transaction or session. The role is none."""
-    cursor.execute(_SQL["set_settings"].encode(), (list(settings), list(settings.values()), not lasting, not lasting))
+    """Apply a result of read(), and give the settings that it omits PostgreSQL's built-in values.
+
+    They hold until the transaction ends or, if `lasting`, for the session. Without a "role", the role is none.
+    """
+    is_local = not lasting
+    cursor.execute(_SQL["set_settings"].encode(), (list(settings), list(settings.values()), is_local, is_local))
     if "role" in settings:
-        cursor.execute(_ROLE, (settings["role"], not lasting))
+        cursor.execute(_ROLE, (settings["role"], is_local))
 
 
 def copy_session(source: psycopg.Cursor[Any], target: psycopg.Cursor[Any], names: Iterable[str]) -> None:

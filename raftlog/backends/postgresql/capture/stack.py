@@ -30,21 +30,21 @@ INCOMPLETE: Final = (
 
 
 class Change(msgspec.Struct, array_like=True, gc=False):
-    """One message of raftlog.add(), which describes the fields."""
+    """One message of raftlog.add() in triggers.sql."""
 
     top: str  # the value of the setting after this change
     kind: str  # I, U or D for a row, T for a truncated table, S for a note about a statement
     number: int  # the table's OID or, for S, the number of the note
-    before: str
-    after: str
-    path: str
+    before: str  # the text of the old row, or "" if there is none
+    after: str  # the text of the new row, or "" if there is none
+    path: str  # the search path under which the row was written
 
 
 _decode_page = msgspec.msgpack.Decoder(list[Change]).decode
 
 
 class ChangeStack:
-    """The newest changes are objects, and the others are encoded in pages, which move to a file as they grow."""
+    """Keeps the newest changes as objects, and encodes older ones in pages, which move to a file if there are many."""
 
     def __init__(self) -> None:
         self._pages = Spool()
