@@ -52,7 +52,7 @@ class StatementInterceptor:
     def execute(
         self, query: Query, parameters: Any, cursor: Any, send: Send, *, is_many: bool = False, is_part: bool = False
     ) -> None:
-        """Run a statement, and leave its result on the cursor. Call describes the arguments."""
+        """Run a statement, and leave its result on the cursor. The class Call documents the arguments."""
         transaction = self.transaction
         connection = transaction.connection
         sql = self._text_of(query)
@@ -69,7 +69,8 @@ class StatementInterceptor:
             call = Call(sql, parameters, info, connection, cursor, send, is_many, is_part)
             self._route(call)
 
-            # If the transaction is still open, the application already relies on what no rollback would undo.
+            # Some effects, such as an advisory lock, outlast a rollback. The application may rely on them at once, so
+            # they pin the session even while the transaction is still open.
             current = transaction.current
             if current.effects.in_session:
                 current.session.assume_effects(current.effects.in_session & OUTLASTS_ROLLBACK)

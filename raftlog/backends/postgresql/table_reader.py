@@ -117,25 +117,30 @@ class Snapshot(BaseSnapshot):
         """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
         if table_schema.hidden_key:
             key = table_schema.image_text
-            bound = "%s"
-            last = ""
+            placeholders = "%s"
+            limit_clause = ""
             parameters = [record(values) for _, values in bounds]
         else:
             key = ", ".join(map(table_schema.comparable_column, table_schema.key))
-            bound = ", ".join(table_schema.types[position].to_compare("%s") for position in table_schema.key)
-            last = f"LIMIT {limit}"
+            placeholders = ", ".join(table_schema.types[position].to_compare("%s") for position in table_schema.key)
+            limit_clause = f"LIMIT {limit}"
             parameters = [value for _, values in bounds for value in values]
-        where = " AND ".join(f"({key}) {operator} ({bound})" for operator, _ in bounds) or "true"
-        rows = f"FROM {table_schema.rows} WHERE {where} ORDER BY {key} {last}"
+        where = " AND ".join(f"({key}) {operator} ({placeholders})" for operator, _ in bounds) or "true"
+        clauses = f"FROM {table_schema.rows} WHERE {where} ORDER BY {key} {limit_clause}"
         if not computed:
-            found = self._cursor.execute(f"SELECT {table_schema.image_text} {rows}".encode(), parameters)
+            found = self._cursor.execute(f"SELECT {table_schema.image_text} {clauses}".encode(), parameters)
             return (table_schema.parse_image(text) for (text,) in found)
-        # An index may pass the whole row to a function, under the table's name.
+
+        subquery = self._select_computed(table_schema, computed)
+        found = self._cursor.execute(f"SELECT {table_schema.image_text}, ({subquery}) {clauses}".encode(), parameters)
+        return (table_schema.parse_image(text) + fields(computed_text) for text, computed_text in found.fetchall())
+
+    def _select_computed(self, table_schema: PostgreSQLTable, computed: list[str]) -> str:
+        """Return a subquery that evaluates these expressions for the current row, as the text of one record."""
+        # The row gets its table's name as an alias, because an index may pass the whole row to a function by that name.
         name = identifier(self._value("SELECT relname FROM pg_class WHERE oid = %s", table_schema.oid))
         expressions = ", ".join(computed).replace("%", "%%")
-        values = f"SELECT ROW({expressions})::text FROM (SELECT raftlog_row.*) AS {name}"
-        both = self._cursor.execute(f"SELECT {table_schema.image_text}, ({values}) {rows}".encode(), parameters)
-        return (table_schema.parse_image(text) + fields(more) for text, more in both.fetchall())
+        return f"SELECT ROW({expressions})::text FROM (SELECT raftlog_row.*) AS {name}"
 
     def _image(self, table_schema: PostgreSQLTable, key: list[Any]) -> list[Any] | None:
         found = TableRows(self._cursor, self._schema).find(table_schema, [key])

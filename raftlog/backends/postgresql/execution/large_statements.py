@@ -69,7 +69,8 @@ def run(transaction: Transaction, call: Call) -> None:
     current = transaction.current
     session = current.session
     # Once raftlog has released a savepoint of its own, a rollback to an outer one no longer wakes the sessions that
-    # wait for the statement's rows. Inside the application's savepoints, it is therefore avoided where possible.
+    # wait for the statement's rows. Inside the application's savepoints, a statement therefore runs without
+    # raftlog's savepoint if the planner expects it to be small.
     if current.pending.savepoints and _is_planned_small(session, call):
         call.run_in(session)
         return

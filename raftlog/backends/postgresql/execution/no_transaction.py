@@ -52,7 +52,8 @@ def _prepare_local_query(transaction: Transaction, info: StatementInfo) -> bool:
         return False
     if info.names_read_only and info.word != "SHOW":  # it would see the mode of raftlog's own transaction
         return False
-    if info.sets_context and info.calls == {"set_config"}:  # Django sets the time zone like this, even without a leader
+    # Django sets a new connection's time zone like this, which must work even without a leader.
+    if info.sets_context and info.calls == {"set_config"}:
         return True
 
     local = transaction.local
@@ -85,7 +86,10 @@ def read_only_block(session: Session) -> AbstractContextManager[None]:
 
 
 def _run_with_prefix(session: Session, call: Call) -> bool:
-    """Returns False if PostgreSQL could not parse the query, because that error would quote the prefix."""
+    """Run a query in one message with _READ_ONLY_PREFIX, and remove all traces of that prefix from the cursor.
+
+    Returns False if the query has failed with an error that has a position, because that error quotes the prefix.
+    """
     try:
         call._replace(sql=_READ_ONLY_PREFIX + call.sql).run_in(session)
     except psycopg.Error as error:

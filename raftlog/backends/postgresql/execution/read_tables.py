@@ -14,23 +14,23 @@ from raftlog.raft.server.table_marks import EVERYTHING, mark_of
 from raftlog.sql.files import load_sql
 
 MAX_SCHEMAS: Final = 8  # tests may have several hosts in one process
-_EVERY_QUERY: Final = ""  # in place of a name
+_EVERY_QUERY: Final = ""  # a name in _load()'s result whose marks apply to all queries
 
 _SQL: Final = load_sql(__name__, is_replicated=IS_REPLICATED, every_query=_EVERY_QUERY)
 
-_schemas: dict[int, dict[str, int]] = {}  # Lease.schema_version -> the marks of each name
+_marks_by_version: dict[int, dict[str, int]] = {}  # Lease.schema_version -> the marks of each name
 
 
 def marks_of_query(session: Session, info: StatementInfo, lease: Lease) -> int:
     """Return the marks of a query that is about to run in this host's `session`, outside a transaction."""
     if info.has_indirect_names:
         return EVERYTHING
-    marks_by_name = _schemas.get(lease.schema_version)
+    marks_by_name = _marks_by_version.get(lease.schema_version)
     if marks_by_name is None:
-        if len(_schemas) >= MAX_SCHEMAS:
-            _schemas.clear()
+        if len(_marks_by_version) >= MAX_SCHEMAS:
+            _marks_by_version.clear()
         marks_by_name = _load(session)
-        _schemas[lease.schema_version] = marks_by_name
+        _marks_by_version[lease.schema_version] = marks_by_name
     return marks_by_name.get(_EVERY_QUERY) or marks_of_names(info.words, marks_by_name)
 
 

@@ -1,7 +1,8 @@
 """Begins, runs and prepares an INSERT, UPDATE or DELETE in autocommit mode with one message (rule: single writes).
 
-The message assumes what the session's last transaction has found: the epoch, the schema, and that it can be prepared.
-Its first query checks that. If anything is different, it is rolled back, and the statement takes the usual path.
+The message assumes that what the session's last transaction has found still holds: the epoch, the schema's version, and
+that transactions can be prepared. Its first query checks that. If anything is different, the transaction is rolled
+back, and the statement takes the usual path.
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.statements import StatementKind
 
-# A large transaction must not be prepared before its fragments are in the log, and a restart would use up the values of
-# a sequence. This is the limit for a statement's text together with its parameters, in characters.
+# The limit for a statement's text together with its parameters, in characters. A longer one may make its transaction
+# too large to be prepared at once, which try_to_run() cannot undo for an INSERT.
 MAX_LENGTH: Final = 32 << 10
-MAX_UNMATCHED: Final = 1_000
+MAX_UNMATCHED: Final = 1_000  # _unmatched is emptied at this size
 _SEQUENCE_FUNCTIONS: Final = frozenset({"nextval", "setval"})
 
 # The statements that changed no row when they last ran. Preparing them would cost two flushes of the server's log,
@@ -93,7 +94,7 @@ def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
 
 
 def _send(transaction: Transaction, call: Call) -> bool:
-    """Returns False if the message has failed for a reason that the statement would not meet on the usual path."""
+    """Send the message. Returns False if it has failed for a reason that the statement would not meet on the usual path."""
     session = transaction.session
     beginning = [f"{session.discard_sequences_sql(session.epoch)}BEGIN", START]
     if large_statements.may_be_large(session.schema, call):
@@ -111,6 +112,11 @@ def _send(transaction: Transaction, call: Call) -> bool:
 
 
 def _is_due_to_the_message(error: psycopg.Error) -> bool:
+    """Return whether the statement should run again on the usual path, instead of failing with this error.
+
+    That is so if it has exceeded the row limit, if the error has a position and so quotes the whole message, or if
+    raftlog.admit() has found that the message's assumptions no longer hold.
+    """
     diagnostics = error.diag
     if error.sqlstate == MANY_ROWS or diagnostics.statement_position is not None:
         return True

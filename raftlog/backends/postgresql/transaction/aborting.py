@@ -1,4 +1,4 @@
-"""Aborts a transaction on the server, so that a statement that raftlog fails has the effects of a failed statement."""
+"""Aborts a transaction on the server, so that an error from raftlog leaves it in the same state as PostgreSQL's."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def refuse_and_abort(session: Session, reason: str) -> NoReturn:
 def abort_on_error(session: Session, savepoint: str) -> Iterator[None]:
     """Wrap a statement that runs in one of raftlog's savepoints.
 
-    An error aborts only that savepoint. Without it, the enclosing transaction or savepoint would have been aborted and
-    would have released its locks, so that is done here.
+    An error aborts only raftlog's savepoint. On the stock backend, it would abort the enclosing transaction or
+    savepoint, which releases its locks. This therefore aborts that too.
     """
     try:
         yield

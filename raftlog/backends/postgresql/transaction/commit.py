@@ -59,7 +59,7 @@ from raftlog.exceptions.database import (
 COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
 # These run the deferred constraints and triggers as COMMIT would, which is without a time limit.
 _RUN_DEFERRED: Final = ("SET LOCAL statement_timeout = 0", "SET CONSTRAINTS ALL IMMEDIATE")
-_COLLECT: Final = (*_RUN_DEFERRED, FINAL_STATE)
+_FINAL_STATEMENTS: Final = (*_RUN_DEFERRED, FINAL_STATE)
 _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 
 # The only results with which all hosts reject the entry of a transaction, so that it has certainly not committed.
@@ -122,20 +122,22 @@ class Commit:
         self._session = current.session
         self._router = current.router
         self._sender = sender
-        # Set before the marker is inserted or the transaction is prepared, for as long as this connection must end it.
+        # The transaction's global identifier, as in PREPARE TRANSACTION. It is set before the marker is inserted or the
+        # transaction is prepared, and is "" again once this connection is no longer responsible for ending it.
         self.gid = ""
         # The final state of a single write, once its message has prepared it.
         self.prepared_state: FinalState | None = None
         # Whether the log may have an entry that commits the transaction, so that only the log may roll it back.
         self.is_proposed = False
+        # Whether its entry has been applied, so that it has committed whatever happens next.
         self.is_applied = False
 
     def prepare_with(self, send: SendWithEnding) -> None:
         """Prepare a single write with the same message that begins and runs it (rule: single writes)."""
         self.gid = self._new_gid(can_prepare=True)
-        mark_if_changed = f"{_mark(self.gid)} WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
-        results = send([*_COLLECT, mark_if_changed, *_prepare(self.gid)])
-        (row,) = self._session.rows_of(results[len(_COLLECT) - 1])
+        mark_if_changed = f"{_marker_sql(self.gid)} WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
+        results = send([*_FINAL_STATEMENTS, mark_if_changed, *_prepare_sql(self.gid)])
+        (row,) = self._session.rows_of(results[len(_FINAL_STATEMENTS) - 1])
         self.prepared_state = FinalState(*row)
 
     def run(self) -> None:
@@ -208,14 +210,14 @@ class Commit:
         needs_more_statements = current.altered is not None or current.effects.may_be_read_only
         if can_prepare and capture.has_writes and capture.is_small and not needs_more_statements:
             self.gid = gid  # first, because the server may prepare the transaction although the call raises
-            return self._fetch_final_state([*_COLLECT, _mark(gid), *_prepare(gid)])
+            return self._fetch_final_state([*_FINAL_STATEMENTS, _marker_sql(gid), *_prepare_sql(gid)])
 
-        final = self._fetch_final_state(_COLLECT)
+        final = self._fetch_final_state(_FINAL_STATEMENTS)
         savepoints = current.pending.savepoints
         if final.is_read_only and current.effects.may_be_read_only and savepoints:
             # The marker needs read-write mode, and each RELEASE restores the mode from before its savepoint.
             releases = [f"RELEASE {name}" for name in reversed(savepoints)]
-            final = self._fetch_final_state([*releases, *_COLLECT])
+            final = self._fetch_final_state([*releases, *_FINAL_STATEMENTS])
         return final
 
     def _fetch_final_state(self, statements: Sequence[str]) -> FinalState:
@@ -224,7 +226,7 @@ class Commit:
     def _prepare_without_marker(self, gid: str) -> None:
         if self.prepared_state is None:
             self.gid = gid
-            self._session.run("; ".join(_prepare(gid)))
+            self._session.run("; ".join(_prepare_sql(gid)))
 
     def _check_can_commit_unprepared(self, final: FinalState) -> None:
         """Refuse what could fail during COMMIT, when the entry is already in the log."""
@@ -269,7 +271,10 @@ class Commit:
         return self._session.capture.is_small and not limits().max_staleness
 
     def _await_primary(self, *, has_committed: bool) -> None:
-        """Other transactions must see an entry that is applied, so wait for the primary unless it `has_committed`."""
+        """Wait until the primary's server has committed the transaction, so that later transactions see its rows.
+
+        `has_committed` means that the entry's result has come from the primary, which has therefore done so already.
+        """
         session = self._session
         with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # it has committed whatever happens now
             if session.status is TransactionStatus.ACTIVE:  # it is not prepared, and waits in the server
@@ -347,9 +352,9 @@ class Commit:
         """Insert the marker, and leave the transaction for the primary's node to commit."""
         self.gid = gid
         if gate.is_prepared(gid):
-            self._session.run("; ".join([_mark(gid), *_prepare(gid)]))
+            self._session.run("; ".join([_marker_sql(gid), *_prepare_sql(gid)]))
             return
-        self._session.run(_mark(gid))
+        self._session.run(_marker_sql(gid))
         # The server finishes this message even if the application dies.
         await_release = f"SELECT raftlog.await_release({quote(gid)}, {self._sender.log.timeout})"
         psycopg_internals.send_without_waiting(self._session.connection, f"{await_release}; {COMMIT}")
@@ -427,10 +432,15 @@ def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
     return ""
 
 
-def _mark(gid: str) -> str:
+def _marker_sql(gid: str) -> str:
+    """Return the statement that inserts a transaction's marker."""
     return f"SELECT raftlog.mark({quote(gid)}, {gate.is_prepared(gid)})"
 
 
-def _prepare(gid: str) -> tuple[str, str]:
-    """The role that has logged in must own the prepared transaction, because the node can act only as that one."""
+def _prepare_sql(gid: str) -> tuple[str, str]:
+    """Return the statements that prepare a transaction.
+
+    The role is reset first, so that the transaction belongs to the role that has logged in. The node can act only as
+    that role when it commits the transaction.
+    """
     return "SET LOCAL role = none", f"PREPARE TRANSACTION {quote(gid)}"

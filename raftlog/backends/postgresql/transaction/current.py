@@ -46,7 +46,10 @@ class PossibleEffects:
 
 
 class CurrentTransaction:
-    """A connection gets a new one whenever a transaction ends. Until begin(), it stands for the local session."""
+    """The state of one transaction. A connection gets a new instance whenever a transaction ends.
+
+    Until begin() is called, no transaction is open on a server, and `session` is the local one.
+    """
 
     def __init__(self, router: Router) -> None:
         self.router = router
@@ -131,10 +134,10 @@ class CurrentTransaction:
         self.pending.add_savepoint(name)
         self.effects.may_be_read_only = True
 
-    # What it leaves in its session (rule: sessions)
+    # What the transaction leaves in its session (rule: sessions)
 
     def assume_session_state(self) -> None:
-        """Count what the transaction may have left in its session, in case that is lost before it can be asked."""
+        """Assume that the transaction has had all its possible effects, in case its session is lost before the check."""
         left = self.effects.in_session
         if self.effects.may_pin:
             left |= Effect.OBJECT
@@ -143,7 +146,7 @@ class CurrentTransaction:
             self.router.settings_changed(self.session)
 
     def check_session_state(self) -> None:
-        """After its end, copy the settings that it has left in its session, and ask whether it has pinned that."""
+        """After the transaction, copy the settings that it has made, and ask the server if its session is now pinned."""
         session = self.session
         effects = self.effects
         self.assume_session_state()

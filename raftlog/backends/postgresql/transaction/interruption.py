@@ -24,13 +24,13 @@ from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
 
-ENTRY_TIME: Final = 0.25  # seconds in which an entry that has been sent is usually applied
+ENTRY_TIMEOUT: Final = 0.25  # seconds in which an entry that has been sent is usually applied
 TIMEOUT: Final = 2.0  # seconds to wait for the server, and for the log
 
 
 def roll_back(session: Session, gid: str) -> bool:
     """Roll back a transaction that has no entry, however far it has got. Returns False if it may still be prepared."""
-    with suppress(psycopg.Error), _limited(session):
+    with suppress(psycopg.Error), _with_time_limit(session):
         if session.status is TransactionStatus.ACTIVE:
             _cancel(session)
             _fetch_results(session)
@@ -66,9 +66,12 @@ def propose_abort(gid: str, log: TransactionLog) -> None:
 
 
 def _ends_soon(session: Session, gid: str) -> bool:
-    """Wait for the transaction's entry, because an epoch has room for only a few Abort entries."""
-    with suppress(psycopg.Error), _limited(session):
-        session.run(gate.awaiting_end(gid, ENTRY_TIME))
+    """Wait briefly for the transaction's entry to end it, and return whether it has.
+
+    That usually avoids an Abort entry, of which an epoch has room for only a few.
+    """
+    with suppress(psycopg.Error), _with_time_limit(session):
+        session.run(gate.awaiting_end(gid, ENTRY_TIMEOUT))
         return True
     return False
 
@@ -77,7 +80,7 @@ def _resolve_unprepared(session: Session) -> None:
     """Cancel a transaction that waits in the server for its entry. If that entry follows, the node applies the rows."""
     has_committed = session.status is TransactionStatus.IDLE
     if session.status is TransactionStatus.ACTIVE:
-        with suppress(psycopg.Error), _limited(session):
+        with suppress(psycopg.Error), _with_time_limit(session):
             has_committed = _fetch_results(session)
     if not has_committed:  # the session's temporary tables and settings may not match the committed rows
         session.connection.pgconn.finish()
@@ -86,7 +89,7 @@ def _resolve_unprepared(session: Session) -> None:
 def fetch_pending(session: Session) -> None:
     """Make a session usable again if the exception has left a query under way."""
     if session.status is TransactionStatus.ACTIVE:
-        with suppress(psycopg.Error), _limited(session):
+        with suppress(psycopg.Error), _with_time_limit(session):
             _fetch_results(session)
 
 
@@ -101,7 +104,7 @@ def _cancel(session: Session) -> None:
 
 
 @contextmanager
-def _limited(session: Session) -> Iterator[None]:
+def _with_time_limit(session: Session) -> Iterator[None]:
     """Cancel a query that takes long, and close the session if the server does not respond."""
     deadline = clock.monotonic() + TIMEOUT
 

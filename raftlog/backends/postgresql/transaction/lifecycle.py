@@ -44,7 +44,7 @@ from raftlog.exceptions.database import (
 )
 from raftlog.utils import clock
 
-ATTEMPTS: Final = 5  # of a statement in autocommit mode, whose primary changes each time
+ATTEMPTS: Final = 5  # the most times that a statement in autocommit mode runs, if the primary keeps changing
 
 
 class Transaction(BaseTransaction):
@@ -52,7 +52,7 @@ class Transaction(BaseTransaction):
 
     def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any], *, max_bytes: int) -> None:
         super().__init__(log, max_bytes=max_bytes)
-        self.connection = connection
+        self.connection = connection  # a connection.Connection, whose module imports this one
         self.replication = replication_for(log)
         self.router = self.replication.router_class(connection, log, parameters)
         self.local = self.router.local
@@ -61,7 +61,7 @@ class Transaction(BaseTransaction):
         # Whether the connection applies the log, so that its transactions begin and commit on this host's server only.
         # Changes: ApplyPort.
         self.applies_log = False
-        # Only the node's connections have one.
+        # Ends the transactions that block this connection. ApplyPort.cancel_blockers() sets it, on the node only.
         self.unblocker: Unblocker | None = None
         # Whether the latest commit has succeeded although the connection was closed during it.
         self.is_loss_unreported = False
@@ -73,7 +73,7 @@ class Transaction(BaseTransaction):
         self.current = CurrentTransaction(self.router)
         self._commit: Commit | None = None  # once the commit has begun
         self._began_at = 0.0  # by the monotonic clock
-        self._activity: Wait | None = None  # tells those who wait for the transaction's locks whose they are
+        self._activity: Wait | None = None  # lets those who wait for the transaction's locks name their holder
         self._node_watch: NodeWatch | None = None
         self._fatal_error = None
         self.state = State.IDLE  # last, so that everything is cleared again if an exception interrupts this
@@ -114,7 +114,7 @@ class Transaction(BaseTransaction):
         finally:
             self.internal_depth -= 1
 
-    def execute_internally(self, sql: str) -> Any:
+    def execute_internally(self, sql: str) -> list[Any] | None:
         """Return the rows of the last query in `sql`, or None if there is none."""
         with self.internal():
             results = self.session.run(sql)
@@ -373,7 +373,8 @@ class Transaction(BaseTransaction):
                 with self.internal():
                     self._end_on_server(session)
         except BaseException:
-            if session.status is not TransactionStatus.IDLE:  # or the next statement would continue the transaction
+            # Close the session if the transaction is still open, because the next statement would continue it.
+            if session.status is not TransactionStatus.IDLE:
                 session.connection.pgconn.finish()
             raise
         finally:
@@ -414,7 +415,7 @@ class Transaction(BaseTransaction):
     def close(self) -> None:
         """Call this once the connection is closed."""
         self.router.close()
-        if "applier" in vars(self):
+        if "applier" in vars(self):  # the cached property has been used
             self.applier.close()
         if self.unblocker is not None:
             self.unblocker.stop()
@@ -428,7 +429,10 @@ def _reports_lost_primary(error: Exception) -> bool:
 
 @contextmanager
 def _noting_failure(*, writes: bool) -> Iterator[None]:
-    """Wrap the beginning of a transaction. If it `writes`, the error must say that nothing was done."""
+    """Wrap the beginning of a transaction, and record a ReadNotConfirmed as the failure of the current work.
+
+    If the statement `writes`, raise TransactionNotProposed instead, which tells the application that nothing was done.
+    """
     try:
         yield
     except ReadNotConfirmed as error:

@@ -33,9 +33,9 @@ FINAL_STATE: Final = _SQL["final_state"]
 class FinalState(NamedTuple):
     """What the server reports about a transaction that is about to commit."""
 
-    top: str  # of the stack of captured changes
-    sequences: str | None  # this and `counts` are described in capture/effects.sql
-    counts: str | None
+    top: str  # of the stack of captured changes (capture/stack.py)
+    sequences: str | None  # JSON with the position of each sequence that it has used (capture/effects.sql)
+    counts: str | None  # JSON with the number of rows that it has written to each table (capture/effects.sql)
     schema_version: int | None
     isolation: str
     is_read_only: bool
@@ -96,7 +96,7 @@ class _Summary:
     def __init__(self, table_schemas: dict[int, TableSchema]) -> None:
         self._table_schemas = table_schemas
         self.differences: dict[str, int] = defaultdict(int)  # by table: how much its fingerprint changes
-        self.replayed: list[str] = []
+        self.replayed: list[str] = []  # the tables of the large statements that are replicated as SQL
         self.feed = ChangeCollector()
 
     def add_each(self, changes: Iterable[Captured]) -> Iterator[Captured]:
