@@ -53,7 +53,7 @@ def shared(django_db_blocker):
 
 @pytest.fixture
 def cluster(shared, monkeypatch):
-    monkeypatch.setattr(interruption, "ENTRY_TIME", 0.001)
+    monkeypatch.setattr(interruption, "ENTRY_TIMEOUT", 0.001)
     monkeypatch.setattr(Host, "timeout", 600.0)  # so that no lock ends merely because its time is up
     yield shared
     for host in shared.hosts:

@@ -29,8 +29,8 @@ _SQL: Final = load_sql(__name__)
 def runner(cursor: psycopg.Cursor[Any], step: Statement) -> Iterator[Callable[[str], object]]:
     """Yield a function that runs the step's SQL. The block begins and ends in the node's role, with triggers off."""
     is_same_login = step.settings.get("session_authorization") in (None, cursor.connection.info.user)
+    # REASSIGN OWNED is exempt, because it runs no code and would give the function itself to another role.
     if is_same_login or describe(step.sql).word == "REASSIGN":
-        # REASSIGN OWNED runs no code, and would give the function itself to another role.
         yield lambda sql: cursor.execute(sql.encode())
         return
     _create_function(cursor, step.settings["role"])

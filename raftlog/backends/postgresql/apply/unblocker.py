@@ -62,7 +62,7 @@ class Unblocker(threading.Thread):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Run the thread for the duration of one block, in which no blocker gets any extra time, not even a reader."""
+        """Run the thread for the duration of one block, without BLOCKING_TIMEOUT and without exempting readers."""
         self._exempts_readers = False
         self.start()
         self.on_begin(0.0)

@@ -14,7 +14,8 @@ from raftlog.raft.server.table_marks import EVERYTHING, mark_of
 from raftlog.sql.files import load_sql
 
 MAX_SCHEMAS: Final = 8  # tests may have several hosts in one process
-_EVERY_QUERY: Final = ""  # a name in _load()'s result whose marks apply to all queries
+# Listed among the names if an operator or a cast calls a function of the project, which any query may then do unseen.
+_EVERY_QUERY: Final = ""
 
 _SQL: Final = load_sql(__name__, is_replicated=IS_REPLICATED, every_query=_EVERY_QUERY)
 

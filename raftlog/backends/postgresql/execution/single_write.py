@@ -94,7 +94,7 @@ def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
 
 
 def _send(transaction: Transaction, call: Call) -> bool:
-    """Send the message. Returns False if it has failed for a reason that the statement would not meet on the usual path."""
+    """Send the message. Returns False if it has failed, and the statement should run again on the usual path."""
     session = transaction.session
     beginning = [f"{session.discard_sequences_sql(session.epoch)}BEGIN", START]
     if large_statements.may_be_large(session.schema, call):

@@ -78,13 +78,13 @@ class TableRows:
         return found
 
     def is_small(self, table_schema: PostgreSQLTable) -> bool:
-        """The limit is doubled, because even a few rows take several pages with their free space map and TOAST index."""
+        """The limit is doubled, because the size includes the table's free space map and TOAST index."""
         sql = "SELECT pg_table_size(%s::oid) <= %s"
         return bool(self._cursor.execute(sql, (table_schema.oid, 2 * altered.SMALL)).fetchall()[0][0])
 
     @contextmanager
     def old_rows_may_stay(self, table_schema: PostgreSQLTable) -> Iterator[None]:
-        """Suspend the constraints that may reject an old row, because PostgreSQL checks a rewritten row like a new one."""
+        """Suspend the constraints that may reject an old row, which PostgreSQL checks again if it is rewritten."""
         with check_constraints.suspended(self._cursor, [table_schema.oid]):
             yield
 

@@ -85,7 +85,7 @@ def describe_own_server(settings: Settings, timeout: float) -> PublishedServer |
     host = str(published.get("host", ""))
     port = int(published.get("port") or 5432)
     database = str(published.get("dbname") or info.database)
-    fields = msgspec.structs.asdict(info) | {"database": database}
+    fields: dict[str, Any] = msgspec.structs.asdict(info) | {"database": database}
     return PublishedServer(
         **fields,
         address=address,

@@ -1,4 +1,4 @@
-"""Opens the separate connections with which the node works on a whole database, for example to take a snapshot."""
+"""Opens the separate connections with which raftlog works on a whole database, for example to take a snapshot."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ from raftlog.snapshots.space import Need, Size
 from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
-OLD_SCHEMA_PREFIX: Final = "raftlog_replaced_"  # prefix of schemas that are about to be dropped
+OLD_SCHEMA_PREFIX: Final = "raftlog_replaced_"  # an installation renames the old schemas, and later drops them
 
 _DUMP_OPTIONS: Final = (
     "--format=plain",

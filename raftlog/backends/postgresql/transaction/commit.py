@@ -59,6 +59,7 @@ from raftlog.exceptions.database import (
 COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
 # These run the deferred constraints and triggers as COMMIT would, which is without a time limit.
 _RUN_DEFERRED: Final = ("SET LOCAL statement_timeout = 0", "SET CONSTRAINTS ALL IMMEDIATE")
+# These end the transaction's work, and return its FinalState.
 _FINAL_STATEMENTS: Final = (*_RUN_DEFERRED, FINAL_STATE)
 _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 
@@ -273,7 +274,7 @@ class Commit:
     def _await_primary(self, *, has_committed: bool) -> None:
         """Wait until the primary's server has committed the transaction, so that later transactions see its rows.
 
-        `has_committed` means that the entry's result has come from the primary, which has therefore done so already.
+        With `has_committed`, the entry's result already shows that it has (ResultOnPrimary).
         """
         session = self._session
         with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # it has committed whatever happens now

@@ -137,7 +137,7 @@ class CurrentTransaction:
     # What the transaction leaves in its session (rule: sessions)
 
     def assume_session_state(self) -> None:
-        """Assume that the transaction has had all its possible effects, in case its session is lost before the check."""
+        """Assume all possible effects of the transaction, in case its session is lost before it can be asked."""
         left = self.effects.in_session
         if self.effects.may_pin:
             left |= Effect.OBJECT
@@ -146,7 +146,7 @@ class CurrentTransaction:
             self.router.settings_changed(self.session)
 
     def check_session_state(self) -> None:
-        """After the transaction, copy the settings that it has made, and ask the server if its session is now pinned."""
+        """After the transaction, copy the settings that it has made, and ask whether its session is now pinned."""
         session = self.session
         effects = self.effects
         self.assume_session_state()
