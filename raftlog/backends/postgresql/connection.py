@@ -108,9 +108,6 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
     # DatabaseWrapper sets these two once it has connected. ApplyPort replaces the interceptor while it applies the log.
     local_transaction: Transaction
     interceptor: StatementInterceptor
-    has_pooler = (
-        False  # whether it goes through PgBouncer or the like (sessions/connection_parameters.py). Session sets it
-    )
 
     @property
     def _is_intercepted(self) -> bool:

@@ -19,7 +19,7 @@ class WatchedConnection(psycopg.Connection[Any]):
     """Calls `watch` every WATCH_INTERVAL while it waits for the server. If `watch` raises, the connection is closed."""
 
     watch: Callable[[], None] | None = None
-    has_pooler: bool  # whether it goes through a pooler such as PgBouncer. Session sets it
+    has_pooler = False  # whether it goes through a pooler such as PgBouncer. Session sets it
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
         if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
