@@ -28,7 +28,7 @@ def bounds_on(host):
 def test_computed_bounds_are_the_same_on_every_host(hosts):
     one, other = hosts
     for sql in (
-        "CREATE FUNCTION pick() RETURNS float8 LANGUAGE sql AS 'SELECT random()'",
+        "CREATE FUNCTION pick() RETURNS float8 STABLE LANGUAGE sql AS 'SELECT random()'",
         "CREATE TABLE timed (at timestamptz, n int) PARTITION BY RANGE (at)",
         "CREATE TABLE listed (n float8) PARTITION BY LIST (n)",
         "CREATE TABLE attached (n float8)",
@@ -38,6 +38,7 @@ def test_computed_bounds_are_the_same_on_every_host(hosts):
         "ALTER TABLE listed ATTACH PARTITION attached FOR VALUES IN (pick(), NULL)",
         "CREATE TABLE IF NOT EXISTS attached PARTITION OF listed FOR VALUES IN (pick())",
         "CREATE TABLE IF NOT EXISTS worded PARTITION OF listed FOR VALUES IN (pick())",
+        "ALTER TABLE IF EXISTS missing ATTACH PARTITION also_missing FOR VALUES IN (1)",
     ):
         one.run(sql)
     assert len(bounds_on(one)) == 4
@@ -55,6 +56,15 @@ def test_the_formats_of_the_session_neither_change_the_bounds_nor_are_changed(ho
         one.run("CREATE TABLE past PARTITION OF timed FOR VALUES FROM ('2030-01-02', random()) TO (MAXVALUE, MAXVALUE)")
         assert one.run("SHOW datestyle") == [("SQL, DMY",)]
     assert bounds_on(other) == bounds_on(one) != []
+
+
+def test_a_bound_whose_function_may_write_is_refused(hosts):
+    one, _ = hosts
+    one.run("CREATE TABLE listed (n int) PARTITION BY LIST (n)")
+    one.run("CREATE FUNCTION enroll() RETURNS int LANGUAGE sql AS $$ INSERT INTO worded VALUES ('a', 1) RETURNING n $$")
+    with pytest.raises(NotReplicable, match=r"volatile function enroll\(\)"):
+        one.run("CREATE TABLE first PARTITION OF listed FOR VALUES IN (enroll())")
+    assert bounds_on(one) == one.run("TABLE worded") == []
 
 
 def test_a_partition_inside_create_schema_is_refused(hosts):

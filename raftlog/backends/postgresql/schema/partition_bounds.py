@@ -15,6 +15,7 @@ from psycopg.sql import quote
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.transaction.aborting import refuse_and_abort
 from raftlog.sql.files import load_sql
+from raftlog.sql.large_statements import name_at
 from raftlog.sql.tokens import Words, postgresql_tokens
 
 _SQL: Final = load_sql(__name__)
@@ -23,21 +24,30 @@ _UNKNOWN_PARTITION: Final = (
     "raftlog cannot find the bounds of partition {}, which the other hosts need. Create it in a statement of its own "
     "instead of inside CREATE SCHEMA"
 )
+_VOLATILE_FUNCTION: Final = (
+    "the bounds of partition {} call the volatile function {}(), whose other effects the other hosts would miss. Call "
+    "it first and pass its result, or declare it STABLE if it changes nothing"
+)
 
 
 def with_stored_bounds(session: Session, sql: str) -> str:
     """Return a schema statement that has just run, with constants in its FOR VALUES clause if it has one.
 
-    Raises NotReplicable, and aborts the transaction, if the partition cannot be identified.
+    Raises NotReplicable, and aborts the transaction, if the partition cannot be identified or a bound may write.
     """
     words = Words(postgresql_tokens(sql))
     clause = _find_clause(words)
     if clause is None:
         return sql
     name = _text(sql, words, _find_name(words, clause))
+    for function in sorted(_calls(words, clause) & session.schema.code_names().functions):
+        refuse_and_abort(session, _VOLATILE_FUNCTION.format(name, function))
+
     # A table inside CREATE SCHEMA is not on the search path, where another table may have the same name.
     is_in_new_schema = words.has(("CREATE",), ("SCHEMA",))
     rows = [] if is_in_new_schema else session.run(_SQL["stored_bounds"].format(name=quote(name)))[0]
+    if not rows and words.has(("ALTER",), ("TABLE",), ("IF",), ("EXISTS",)):
+        return sql  # the statement has done nothing, because its tables are missing
     if not rows:
         refuse_and_abort(session, _UNKNOWN_PARTITION.format(name))
     ((bounds,),) = rows
@@ -67,6 +77,10 @@ def _find_name(words: Words, clause: range) -> range:
     while words[start - 1] == ".":
         start -= 2
     return range(start, stop)
+
+
+def _calls(words: Words, clause: range) -> set[str]:
+    return {name_at(words, position) for position in clause if words[position + 1] == "("}
 
 
 def _text(sql: str, words: Words, positions: range) -> str:
