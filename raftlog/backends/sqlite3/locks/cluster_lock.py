@@ -58,7 +58,7 @@ class TransactionWriteLock:
 
     @property
     def is_needed(self) -> bool:
-        """Whether other hosts can write while this connection does, unless it takes the lock."""
+        """False for the connection that applies the log, and for a test database. Neither takes the lock."""
         return not self.is_exempt
 
     @property
@@ -78,15 +78,17 @@ class TransactionWriteLock:
             statement_attempt: The number of the attempt at a statement in autocommit mode, from 1. Otherwise 0.
         """
         work = effects.current()
-        if work is not None and work.can_retry:
-            may_be_optimistic = work.attempt == 1 and statement_attempt <= 1
-        else:
-            may_be_optimistic = statement_attempt == 1
-        if not may_be_optimistic:
+        work_attempt = work.attempt if work is not None and work.can_retry else 0
+        attempt = max(work_attempt, statement_attempt)  # 0 if nothing would retry the write after a conflict
+        if attempt != 1:
             self.take()
 
     def take(self, *, is_schema_lock: bool = False) -> None:
-        """Take the lock until the transaction ends."""
+        """Take the lock until the transaction ends.
+
+        A schema statement inside a transaction passes `is_schema_lock`. Unlike the lock of lock_schema(), that one also
+        ends with the transaction, and does not set `has_schema_lock`.
+        """
         if self.is_optimistic:
             self._transaction_lock = self._take(is_schema_lock=is_schema_lock)
             self._has_transaction_lock = True
