@@ -166,7 +166,7 @@ class StatementInterceptor:
                 no_transaction.run(session, call)
             except errors.ReadOnlySqlTransaction:  # the query has reached a function that writes
                 self._run_in_own_transaction(call.as_kind(StatementKind.CODE))
-            if call.info.sets_context:
+            if call.info.may_change_settings:
                 self._note_settings_changed(session, call.info)
         finally:
             router.release()
@@ -211,7 +211,7 @@ class StatementInterceptor:
             call.run_in(session)  # for PostgreSQL's own error
         elif info.kind is StatementKind.SEVERAL:
             multi_statement.run(self.transaction, call, self.execute)
-        elif info.names_read_only and info.sets_context and current.effects.may_write:
+        elif info.names_read_only and info.may_change_settings and current.effects.may_write:
             in_transaction.change_access_mode(self.transaction, call)
         elif info.kind is StatementKind.SESSION:
             in_transaction.change_session(current, call)

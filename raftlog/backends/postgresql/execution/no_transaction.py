@@ -53,7 +53,7 @@ def _prepare_local_query(transaction: Transaction, info: StatementInfo) -> bool:
     if info.names_read_only and info.word != "SHOW":  # it would see the mode of raftlog's own transaction
         return False
     # Django sets a new connection's time zone like this, which must work even without a leader.
-    if info.sets_context and info.calls == {"set_config"}:
+    if info.may_change_settings and info.calls == {"set_config"}:
         return True
 
     local = transaction.local
@@ -109,7 +109,7 @@ def note_settings_changed(router: Router, session: Session, info: StatementInfo)
     is_certain = info.kind is StatementKind.SESSION or Effect.SETTING in info.effects.flags
     router.settings_changed(session, is_certain=is_certain)
     if info.word in ("RESET", "DISCARD"):
-        session.keep_alive()
+        session.restore_keepalive_settings()
         session.refresh_state()
     if info.word == "DISCARD":
         router.discard_elsewhere(session, info.words)

@@ -40,7 +40,7 @@ def try_to_run(transaction: Transaction, call: Call) -> bool:
     Returns False if the statement must take the usual path. It has then had no effect, and no transaction is open.
     """
     router = transaction.router
-    if not (call.can_share_message and router.can_resume and _is_candidate(call)):
+    if not (call.can_share_message and router.can_reuse_session and _is_candidate(call)):
         return False
     try:
         if not (_runs_no_code(call.info, router.last.schema) and transaction.open_for_single_write()):
@@ -75,7 +75,13 @@ def _is_candidate(call: Call) -> bool:
         return False
     if call.sql in _unmatched:
         return False
-    if info.may_pin or info.prevents_prepare or info.sets_context or info.is_rewritten or info.effects != NO_EFFECTS:
+    if (
+        info.may_pin
+        or info.prevents_prepare
+        or info.may_change_settings
+        or info.is_rewritten
+        or info.effects != NO_EFFECTS
+    ):
         return False
     if "with" in info.words or (info.word == "INSERT" and "select" in info.words):
         return False

@@ -83,7 +83,7 @@ def run_savepoint_statement(transaction: Transaction, call: Call) -> None:
         current.pending.release(call.info.savepoint)
     else:
         current.pending.roll_back_to(call.info.savepoint)
-        if current.altered is not None:
+        if current.altering is not None:
             current.session.schema.forget()
 
 

@@ -140,7 +140,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
                 _begin(connection.local_transaction, locks_tables=locks_tables)
             result = result_of()
             header = entry.payload[:HEADER_BYTES]
-            connection.local_transaction.current.command = CommandResult(header, command.name, *result)
+            connection.local_transaction.current.command_result = CommandResult(header, command.name, *result)
 
     try:
         commit(run_command)

@@ -31,7 +31,8 @@ class NodeWatch:
     def check(self) -> None:
         """Called now and then by another thread, while the transaction is open."""
         session = self._session
-        # If this host was the primary, the next one ignores its locks. A pooler hides the process ID.
+        # A local session has no address. It need not be ended, because the next primary ignores this server's locks.
+        # A session behind a pooler has no known process ID, so it cannot be ended.
         if self.has_terminated or not (session.address and session.pid and self._log.has_node_died()):
             return
         self.has_terminated = True

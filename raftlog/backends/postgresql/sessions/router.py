@@ -118,8 +118,9 @@ class Router:
         """Whether even queries outside a transaction run on the primary.
 
         An application that knows the process ID of its session there may want to cancel its queries with that ID.
+        A block that allows any staleness, such as local_reads(), still reads this host's server.
         """
-        return self.is_pinned or (self.is_pid_known and staleness.allowed(0.0) != inf)
+        return self.is_pinned or (self.is_pid_known and staleness.allowed(default=0.0) != inf)
 
     @property
     def has_lost_state(self) -> bool:
@@ -214,7 +215,7 @@ class Router:
     def check_pin(self) -> None:
         """Outside a transaction, raise psycopg.OperationalError if the session that pins the connection is lost."""
         if self.is_pinned:
-            self.log.read_index()
+            self._catch_up()
             self.last.has_ended()  # marks the session as closed if the server has ended it
             self._require_pinned_session(self._look_up_primary())
 
@@ -243,8 +244,7 @@ class Router:
                 except (psycopg.Error, PrimaryLost, ReadNotConfirmed) as error:
                     self._close_if_terminated(error)
                     self.roll_back()
-                    if not self._may_retry_after(error):
-                        raise
+                    self._raise_unless_temporary(error)
                     reason = f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
             if self._is_cancelled:
                 raise errors.QueryCanceled("canceling statement due to user request")  # as PostgreSQL words it
@@ -270,8 +270,10 @@ class Router:
         return Begun(session, primary.epoch, base, schema_version, can_prepare)
 
     @forks.using_node
-    def resume(self) -> Begun | None:
+    def reuse_for_single_write(self) -> Begun | None:
         """Choose the session of the latest transaction for a single write, which carries its own BEGIN.
+
+        No transaction is open yet, so the base is unknown, which is 0. The caller has checked `can_reuse_session`.
 
         Returns None unless the session is still on the primary. Raises ReadNotConfirmed, psycopg.OperationalError.
         """
@@ -284,7 +286,7 @@ class Router:
         return Begun(session, session.epoch, base=0, schema_version=session.schema.version, can_prepare=True)
 
     @property
-    def can_resume(self) -> bool:
+    def can_reuse_session(self) -> bool:
         """Whether the session of the latest transaction knows the epoch and the schema, and can prepare another."""
         session = self.last
         if self._primary is None or session.epoch != self._primary.epoch or session.schema.version == UNKNOWN_VERSION:
@@ -303,17 +305,20 @@ class Router:
             if not failover.is_failover(error, self._parameters, remote.address, remote.epoch, age, self.has_moved):
                 self.local.connection.close()
 
-    def _may_retry_after(self, error: Exception) -> bool:
-        """Return whether begin() may try again.
-
-        If the connection is closed, the application must get a psycopg.OperationalError. Any other error is replaced.
-        """
-        is_behind = getattr(error, "sqlstate", "") == gate.BEHIND
-        if not self.local.connection.closed:
-            return is_behind or isinstance(error, (*_NOT_READY, PrimaryLost))
-        if not isinstance(error, psycopg.OperationalError):
+    def _raise_unless_temporary(self, error: Exception) -> None:
+        """Raise an error of begin(), unless it only means that the primary is not ready yet."""
+        if self.local.connection.closed:
+            if isinstance(error, psycopg.OperationalError):
+                raise error
+            # The application expects this class of error from a closed connection.
             raise psycopg.OperationalError(STATE_LOST if self.has_lost_state else _CLOSED) from error
-        return False
+        is_behind = getattr(error, "sqlstate", "") == gate.BEHIND
+        if not (is_behind or isinstance(error, (*_NOT_READY, PrimaryLost))):
+            raise error
+
+    def _catch_up(self) -> None:
+        """Wait until this host has applied all earlier commits, so that it knows the current primary."""
+        self.log.read_index()
 
     def roll_back(self) -> None:
         """End the transaction on the server, if it is still open."""
@@ -326,7 +331,7 @@ class Router:
 
     def has_moved(self) -> bool:
         """Return whether a new epoch has begun since the latest transaction did."""
-        self.log.read_index()
+        self._catch_up()
         return not self.local.connection.closed and self._look_up_primary() != self._primary
 
     def close(self) -> None:
@@ -349,7 +354,7 @@ class Router:
         """
         if accepts_lease and self._is_up_to_date(self._primary):
             return
-        self.log.read_index()
+        self._catch_up()
         if self.last is self.local:
             return
         assert self._primary is not None  # a remote session is opened only for a primary

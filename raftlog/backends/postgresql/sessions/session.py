@@ -149,9 +149,9 @@ class Session:
         settings.copy_session(source.cursor, self.cursor, names)
         self.has_settings = True
         self._suspended_timeout = ""
-        self.keep_alive()
+        self.restore_keepalive_settings()
 
-    def keep_alive(self) -> None:
+    def restore_keepalive_settings(self) -> None:
         """Restore the keepalive settings of a session on another host, after a RESET."""
         if self.address and not self.connection.has_pooler:
             self.run(KEEP_ALIVE)

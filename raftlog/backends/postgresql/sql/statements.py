@@ -107,7 +107,7 @@ class StatementInfo:
     # The table of an INSERT, and the columns for which it has values.
     inserts_into: tuple[str, frozenset[str]] | None = None
     names_in_values: bool = False  # it sets or reads a setting, perhaps with a name from its parameters
-    sets_context: bool = False  # it may change a setting
+    may_change_settings: bool = False  # it may change a setting
     is_local: bool = False  # that setting ends with the transaction
     effects: SessionEffects = NO_EFFECTS  # of its own text
     names_in_code: frozenset[str] = frozenset()  # like `words`, for the body of a DO
@@ -161,7 +161,7 @@ def describe(sql: str) -> StatementInfo:
         may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
         inserts_into=words.insert_target() if word == "INSERT" else None,
         names_in_values=_may_name_setting_in_parameter(words),
-        sets_context=kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
+        may_change_settings=kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
         effects=effects,
         names_in_code=frozenset(session_effects.names_in(sql) if word == "DO" else ()),
         is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),

@@ -147,7 +147,7 @@ class Commit:
         if stored_code.may_have_deferred_triggers(current):
             with stored_code.forbid_schema_changes(current):
                 self._session.run("; ".join(_RUN_DEFERRED))
-        if not (current.effects.may_write or current.command or self._session.capture.has_changes):
+        if not (current.effects.may_write or current.command_result or self._session.capture.has_changes):
             self.commit_without_entry()
             return
 
@@ -171,7 +171,7 @@ class Commit:
         capture.verify(final.top)
 
         has_marker = is_single_write and final.top != EMPTY
-        if capture.has_writes or current.command or has_marker:
+        if capture.has_writes or current.command_result or has_marker:
             self._commit_writes(gid, final, can_prepare=can_prepare)
         elif capture.has_changes or (final.sequences and not final.is_read_only):
             self._commit_without_writes(gid, final, can_prepare=can_prepare)
@@ -208,7 +208,7 @@ class Commit:
             return self.prepared_state
         current = self._current
         capture = self._session.capture
-        needs_more_statements = current.altered is not None or current.effects.may_be_read_only
+        needs_more_statements = current.altering is not None or current.effects.may_be_read_only
         if can_prepare and capture.has_writes and capture.is_small and not needs_more_statements:
             self.gid = gid  # first, because the server may prepare the transaction although the call raises
             return self._fetch_final_state([*_FINAL_STATEMENTS, _marker_sql(gid), *_prepare_sql(gid)])
@@ -253,7 +253,7 @@ class Commit:
         """The primary's node commits the transaction when it applies its entry."""
         if not can_prepare:
             self._check_can_commit_unprepared(final)
-        if self._current.altered is None:
+        if self._current.altering is None:
             if final.has_snapshot and final.schema_version is None and not self.gid:
                 raise retry_error("the schema has changed since the transaction took its snapshot")
             self._session.use_schema_version(final.schema_version)
@@ -266,7 +266,10 @@ class Commit:
 
     def _needs_only_primary(self, write_set: WriteSet) -> bool:
         """Return whether the commit may return before this host has applied its entry (rule: primary first)."""
-        if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS) or self._current.command is not None:
+        if (
+            write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS)
+            or self._current.command_result is not None
+        ):
             return False
         # On a site whose reads are not confirmed, the host's other processes would miss the commit.
         return self._session.capture.is_small and not limits().max_staleness

@@ -39,8 +39,8 @@ class PossibleEffects:
     has_advisory_lock: bool = False
     # It may have left something in its session that cannot be copied to another, or have removed such a thing.
     may_pin: bool = False
-    # It may have changed a setting beyond its own end.
-    sets_context: bool = False
+    # It may have changed a setting that outlasts the transaction.
+    may_change_settings: bool = False
     # What it leaves in its session, as far as the text of its statements and of the project's functions shows.
     in_session: Effect = _NOTHING
 
@@ -58,8 +58,10 @@ class CurrentTransaction:
         self.first_user = b""  # the session user when it began
         self.effects = PossibleEffects()
         self.pending = PendingActions()
-        self.altered: Altering | None = None  # from its first schema statement on
-        self.command: CommandResult | None = None  # of the queued command that it runs
+        # Tracks the tables that the transaction alters. None until its first schema statement.
+        self.altering: Altering | None = None
+        # The result of the queued command that the transaction runs, if it runs one.
+        self.command_result: CommandResult | None = None
         self._has_recent_base = False  # see update_base()
 
     def begin(self, begun: Begun) -> None:
@@ -72,9 +74,9 @@ class CurrentTransaction:
         return settings.read(self.session.cursor, self.router.setting_names)
 
     def start_altering(self) -> Altering:
-        if self.altered is None:
-            self.altered = Altering(self.session)
-        return self.altered
+        if self.altering is None:
+            self.altering = Altering(self.session)
+        return self.altering
 
     def update_base(self) -> None:
         """Call this before a statement that may move a sequence back (rule: sequences).
@@ -95,7 +97,7 @@ class CurrentTransaction:
         effects.may_pin |= info.may_pin
         effects.prevents_prepare |= info.prevents_prepare
         effects.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
-        effects.sets_context |= info.sets_context and not info.is_local
+        effects.may_change_settings |= info.may_change_settings and not info.is_local
         self.note_session_effects(info.effects)
         if info.kind is StatementKind.SCHEMA or info.word == "TRUNCATE" or "setval" in info.calls:
             self.update_base()
@@ -103,31 +105,35 @@ class CurrentTransaction:
         # These statements take no snapshot, but a query of the catalog would fix the transaction's.
         if info.kind is StatementKind.SESSION or info.word in ("LOCK", "SHOW"):
             return False
-        return self._note_stored_code(info)
+        self._note_stored_code(info)
+        return self._may_run_stored_code(info)
 
-    def _note_stored_code(self, info: StatementInfo) -> bool:
-        """Note the effects of the functions, triggers and views that a statement names. Returns whether code runs."""
+    def _note_stored_code(self, info: StatementInfo) -> None:
+        """Note the effects of the functions, triggers and views that a statement names."""
         schema = self.session.schema
-        is_schema_statement = info.kind is StatementKind.SCHEMA
-        writes = info.kind is not StatementKind.READ or info.needs_primary
-        named_views = info.words & schema.views()
-        if not is_schema_statement:
-            reached = (info.words | info.names_in_code) if writes else (info.calls | named_views)
-            self.note_session_effects(schema.session_effects(reached))
-        self.effects.may_write |= writes or schema.needs_primary(info.words, info.calls)
+        if info.kind is not StatementKind.SCHEMA:
+            if _is_plain_query(info):  # it fires no triggers
+                names_of_code = info.calls | (info.words & schema.views())
+            else:
+                names_of_code = info.words | info.names_in_code
+            self.note_session_effects(schema.session_effects(names_of_code))
+        self.effects.may_write |= not _is_plain_query(info) or schema.needs_primary(info.words, info.calls)
 
-        if is_schema_statement:  # every host runs it, and its code too
+    def _may_run_stored_code(self, info: StatementInfo) -> bool:
+        if info.kind is StatementKind.SCHEMA:  # every host runs it, and its code too
             return False
-        if info.kind is StatementKind.CODE or schema.needs_primary(named_views, frozenset()):
+        schema = self.session.schema
+        if info.kind is StatementKind.CODE or schema.needs_primary(info.words & schema.views(), calls=frozenset()):
             return True  # such a view may call any function
-        functions, tables = schema.code_names()
-        return not info.calls.isdisjoint(functions) or (writes and not info.words.isdisjoint(tables))
+        code = schema.code_names()
+        may_fire_triggers = not _is_plain_query(info) and not info.words.isdisjoint(code.tables)
+        return may_fire_triggers or not info.calls.isdisjoint(code.functions)
 
     def note_session_effects(self, effects: SessionEffects) -> None:
         if effects != NO_EFFECTS:
             self.effects.in_session = combine(self.effects.in_session, effects.flags)
             # Even SET LOCAL has a lasting effect on a new custom setting, which is then empty instead of unknown.
-            self.effects.sets_context |= self.router.note_effects(effects)
+            self.effects.may_change_settings |= self.router.note_effects(effects)
 
     def note_read_only_savepoint(self, name: str) -> None:
         """The transaction may have become read-only in this savepoint of raftlog's, which the commit must release."""
@@ -151,14 +157,19 @@ class CurrentTransaction:
         effects = self.effects
         self.assume_session_state()
         with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):
-            if effects.sets_context or effects.ran_code or Effect.SETTING in effects.in_session:
+            if effects.may_change_settings or effects.ran_code or Effect.SETTING in effects.in_session:
                 self.router.settings_changed(session, is_certain=False)
-                session.keep_alive()
-                self.router.use(self.router.local)
+                session.restore_keepalive_settings()  # a RESET may have cleared them
+                self.router.use(self.router.local)  # copies a remote session's settings to the local one
             if effects.may_pin or effects.ran_code or effects.in_session & LISTED:
                 session.refresh_state()
             # A second call has nothing left to ask.
-            effects.sets_context = False
+            effects.may_change_settings = False
             effects.may_pin = False
             effects.ran_code = False
             effects.in_session = _NOTHING
+
+
+def _is_plain_query(info: StatementInfo) -> bool:
+    """Return whether a statement's own text only reads, without locking rows, notifying or reading the clock."""
+    return info.kind is StatementKind.READ and not info.needs_primary

@@ -221,7 +221,7 @@ class Transaction(BaseTransaction):
     def open_for_single_write(self) -> bool:
         """Like ensure_open(), but send nothing. Returns False if that is not possible (rule: single writes)."""
         with Wait(WaitEvent.PRIMARY), _noting_failure(writes=True):
-            begun = self.router.resume()
+            begun = self.router.reuse_for_single_write()
         if begun is None:
             return False
         self._note_open(begun)
@@ -382,7 +382,7 @@ class Transaction(BaseTransaction):
                 self.applier.schema.forget()
             if self.unblocker is not None:
                 self.unblocker.on_end()
-            if self.current.altered is not None:
+            if self.current.altering is not None:
                 session.schema_changed()
                 self.local.schema_changed()
             if self._activity is not None:

@@ -59,8 +59,8 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
 
     altered: list[Altered] = []
     views: list[str] = []
-    if current.altered is not None:
-        altered, views = current.altered.describe(has_snapshot=final.has_snapshot)
+    if current.altering is not None:
+        altered, views = current.altering.describe(has_snapshot=final.has_snapshot)
 
     differences = {name: as_sum(total) for name, total in summary.differences.items()}
     if altered:  # it may have written to a table, and then renamed or dropped it
@@ -73,7 +73,7 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         replayed=summary.replayed,
         views=views,
         changes=msgspec.msgpack.encode(summary.feed.finish(altered_tables)),
-        command=current.command,
+        command=current.command_result,
     )
 
     steps = builder.all_steps()  # this completes the builder's flags and tables
