@@ -70,8 +70,9 @@ def compare_all(
     suites: Sequence[Suite], options: argparse.Namespace, directory: Path, expected: Mapping[str, str]
 ) -> dict[str, Any]:
     """Run each suite on both backends. `expected` maps tests that may differ to the reasons."""
-    if options.log == "inline" and options.engine != "sqlite3":
-        raise SystemExit("--log inline has replicas to compare with on sqlite3 only; use the nodes")
+    if options.log != "processes" and options.engine != "sqlite3":
+        # A node finds out from its process's settings whether its server is the primary.
+        raise SystemExit(f"--log {options.log} works only on sqlite3; add --processes")
     report: dict[str, Any] = {"engine": options.engine, "log": options.log, "django": django.get_version()}
     report |= {"ran": 0, "passed": 0, "differences": [], "expected_differences": [], "entries": 0, "rows": 0}
     report |= {"comparisons": 0, "equal": True, "unequal": [], "failing_identically": {}, "seconds": {}}
