@@ -104,7 +104,8 @@ class References:
                 return False  # a column was renamed. SQLite checks the entry too, when it commits
         if has_row(self._cursor, key.parent, key.parent_columns, values):
             return False
-        return bool(self._cursor.execute(self._schema.orphan_query(key), values).fetchall())
+        parameters = {f"value{number}": value for number, value in enumerate(values)}
+        return bool(self._cursor.execute(self._schema.orphan_query(key), parameters).fetchall())
 
 
 def has_row(cursor: sqlite3.Cursor, table: str, columns: Sequence[str], values: tuple[Any, ...]) -> bool:

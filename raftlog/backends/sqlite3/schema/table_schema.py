@@ -265,7 +265,8 @@ class Schema:
     def orphan_query(self, key: ForeignKey) -> str:
         """Return a query for a child row that has the values in its parameters, and no parent.
 
-        As in SQLite's own check, values are compared with the affinity and collation of the parent's columns.
+        As in SQLite's own check, values are compared with the affinity and collation of the parent's columns. The
+        parameters are named value0, value1 and so on, because Python 3.12.0 to 3.12.3 warn about the form `?1`.
         """
         if key not in self._orphan_queries:
             self._orphan_queries[key] = self._make_orphan_query(key)
@@ -278,11 +279,11 @@ class Schema:
                 collations = dict(zip(index.columns, index.collations, strict=True))
         child_types, parent_types = self.declared_types(key.table), self.declared_types(key.parent)
         has_values, is_parent = [], []
-        for number, (child, parent) in enumerate(zip(key.columns, key.parent_columns, strict=True), 1):
+        for number, (child, parent) in enumerate(zip(key.columns, key.parent_columns, strict=True)):
             column = f"child.{quoted(child)}"
-            has_value = f"{column} = ?{number} COLLATE {quoted(collations.get(parent, 'BINARY'))}"
+            has_value = f"{column} = :value{number} COLLATE {quoted(collations.get(parent, 'BINARY'))}"
             if is_numeric(parent_types.get(parent, "")) and not is_numeric(child_types[child]):
-                has_value = f"({has_value} OR {column} = CAST(?{number} AS NUMERIC))"
+                has_value = f"({has_value} OR {column} = CAST(:value{number} AS NUMERIC))"
             has_values.append(has_value)
             is_parent.append(f"parent.{quoted(parent)} = +{column}")  # the plus removes the child's affinity
         return (
