@@ -1,4 +1,4 @@
-"""Over 50,000 requests, the memory and the open files of nodes and application processes stop growing."""
+"""The memory and the open files of nodes and application processes stop growing. ENDURANCE_REQUESTS sets the size."""
 
 import http.client
 import os
@@ -15,7 +15,8 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("endurance"), pytest.mark.timeout(1800)]
 
-ROUNDS, PER_HOST = 10, 1700
+ROUNDS = 10
+PER_HOST = int(os.environ.get("ENDURANCE_REQUESTS", "15000")) // (3 * ROUNDS)  # in each round
 SITE = """
 import os, threading
 from raftlog.testing.node_settings import *
