@@ -266,7 +266,8 @@ class Schema:
         """Return a query for a child row that has the values in its parameters, and no parent.
 
         As in SQLite's own check, values are compared with the affinity and collation of the parent's columns. The
-        parameters are named value0, value1 and so on, because Python 3.12.0 to 3.12.3 warn about the form `?1`.
+        parameters are named value0, value1 and so on, because early releases of Python 3.12 warn about the form `?1`
+        (CPython issue 117995).
         """
         if key not in self._orphan_queries:
             self._orphan_queries[key] = self._make_orphan_query(key)
