@@ -10,7 +10,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from raftlog.apply.transactions.certify import APPLIED
 from raftlog.backends.postgresql import interceptor as postgresql_control
 from raftlog.backends.postgresql.apply import session_settings as postgresql_apply_settings
 from raftlog.backends.postgresql.capture import settings as postgresql_settings
@@ -74,7 +73,8 @@ def _comment_hides_the_keyword() -> list[Patch]:
 )
 def _hosts_compute_values() -> list[Patch]:
     return [
-        (sqlite_altering.AlteredTables, "dry_run", lambda self, write_set, tables: APPLIED),
+        (sqlite_altering.AlteredTables, "_computes", lambda self, sql, parameters, info: False),
+        (sqlite_altering.TableRows, "is_small", lambda self, table: False),
         (postgresql_altering.Altering, "_computes", lambda self, words: False),
         (postgresql_altering.TableRows, "is_small", lambda self, table: False),  # whose rows the entry would carry
     ]
