@@ -53,8 +53,7 @@ def test_djangos_tests_have_the_same_results_through_three_processes(source):
 
 def test_djangos_tests_have_the_same_results_on_postgresql(source, monkeypatch):
     monkeypatch.setenv("PGUSER", services.postgresql("public")["USER"])
-    options = ("--apps", "custom_pk", "--engine", "postgresql", "--processes")
-    assert_identical(*suite("django_suite", "--source", source, *options))
+    assert_identical(*suite("django_suite", "--source", source, "--apps", "custom_pk", "--engine", "postgresql"))
 
 
 def test_the_tests_of_a_third_party_app_have_the_same_results():

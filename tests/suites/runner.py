@@ -41,7 +41,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         "--log",
         default="nodes",
         choices=["nodes", "processes", "inline"],
-        help="three nodes in the test process (default), three in processes of their own, or two replicas without Raft",
+        help="three nodes in the test process (default), three in processes of their own (always on PostgreSQL), or "
+        "two replicas without Raft",
     )
     parser.add_argument(
         "--processes", action="store_const", const="processes", dest="log", help="the same as --log processes"
@@ -70,9 +71,11 @@ def compare_all(
     suites: Sequence[Suite], options: argparse.Namespace, directory: Path, expected: Mapping[str, str]
 ) -> dict[str, Any]:
     """Run each suite on both backends. `expected` maps tests that may differ to the reasons."""
-    if options.log != "processes" and options.engine != "sqlite3":
-        # A node finds out from its process's settings whether its server is the primary.
-        raise SystemExit(f"--log {options.log} works only on sqlite3; add --processes")
+    if options.log == "inline" and options.engine != "sqlite3":
+        raise SystemExit("--log inline has replicas to compare with on sqlite3 only; use the nodes")
+    if options.engine == "postgresql":
+        # A node finds out from its process's settings whether its server is the primary, so each needs a process.
+        options = argparse.Namespace(**vars(options) | {"log": "processes"})
     report: dict[str, Any] = {"engine": options.engine, "log": options.log, "django": django.get_version()}
     report |= {"ran": 0, "passed": 0, "differences": [], "expected_differences": [], "entries": 0, "rows": 0}
     report |= {"comparisons": 0, "equal": True, "unequal": [], "failing_identically": {}, "seconds": {}}
