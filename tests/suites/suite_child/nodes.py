@@ -50,7 +50,8 @@ class Copies:
         self._is_started = False  # from the first entry until close()
         self._files: list[Any] = []  # the nodes' databases, opened by the first comparison
         self._compared = 0  # the entry at which they were compared last
-        use_log(alias, CountingLog(self))
+        self._log = CountingLog(self)
+        use_log(alias, self._log)
         propose.set_proposer_factory(self._proposer)
 
     def _proposer(self) -> Proposer:
@@ -78,10 +79,12 @@ class Copies:
         if not self._files:
             self._files = [look_at(node_database(name)) for name in NODES]
         self.unequal += [f"{moment}: {words}" for words in self.failures()]
+        # PostgreSQL's primary has a commit's rows before any node records its index, so equal indices are not enough.
+        committed = 0 if self.failures() else self._log.read_index()
         deadline = clock.monotonic() + WAIT_TIMEOUT
         while clock.monotonic() < deadline and not self.failures():
             before = [file.applied_index() for file in self._files]
-            if len(set(before)) > 1:
+            if len(set(before)) > 1 or before[0] < committed:
                 clock.sleep(0.0005)
                 continue
             if before[0] == self._compared:
