@@ -1,4 +1,4 @@
-"""The memory and the open files of nodes and application processes stop growing. ENDURANCE_REQUESTS sets the size."""
+"""Over 50,000 requests, the memory and the open files of nodes and application processes stop growing."""
 
 import http.client
 import os
@@ -15,8 +15,7 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("endurance"), pytest.mark.timeout(1800)]
 
-ROUNDS = 10
-PER_HOST = int(os.environ.get("ENDURANCE_REQUESTS", "15000")) // (3 * ROUNDS)  # in each round
+ROUNDS, PER_HOST = 10, 1700
 SITE = """
 import os, threading
 from raftlog.testing.node_settings import *
