@@ -1,10 +1,7 @@
 """The files and functions that the documentation, docstrings and comments cite exist."""
 
 import re
-import subprocess
 from functools import cache
-
-import pytest
 
 from tests.architecture.source import ROOT
 
@@ -14,6 +11,7 @@ CALL = re.compile(r"`(?:[\w.]*?(\w+)\.)?(\w+)\(\)`")
 STRING_OR_COMMENT = re.compile(r'""".*?"""|#[ ][^\n]*', re.DOTALL)
 DEFINITION = re.compile(r"^[ ]*(?:def|async def|class) (\w+)", re.MULTILINE)
 
+DIRECTORIES = ("benchmarks", "demo_site", "docs", "findings", "raftlog", "tests")
 # The projects and apps of the tutorials.
 USERS_DIRECTORIES = ("catalog/", "flags/", "mysite/", "project/", "shop/")
 # Other files that the reader writes, and those of Django and PostgreSQL.
@@ -23,11 +21,10 @@ OTHER_FUNCTIONS = {"atomic", "get_or_create", "pg_notify", "sell"}
 
 
 @cache
-def tracked() -> list[str]:
-    listing = subprocess.run(["git", "ls-files"], cwd=ROOT, capture_output=True, text=True, check=False)
-    if not listing.stdout:
-        pytest.skip("this copy of the sources is not a Git repository")
-    return [name for name in listing.stdout.splitlines() if (ROOT / name).is_file()]
+def source_files() -> list[str]:
+    """Return the paths of the project's files. README's test command must also work without Git."""
+    paths = [*ROOT.iterdir(), *(path for directory in DIRECTORIES for path in (ROOT / directory).rglob("*"))]
+    return [path.relative_to(ROOT).as_posix() for path in paths if path.is_file()]
 
 
 def prose(name: str) -> str:
@@ -50,10 +47,10 @@ def suffixes(name: str) -> list[str]:
 
 
 def test_each_cited_file_exists():
-    known = OTHER_FILES | {suffix for name in tracked() for suffix in suffixes(name)}
+    known = OTHER_FILES | {suffix for name in source_files() for suffix in suffixes(name)}
     missing = {
         f"{name}: {path}"
-        for name in tracked()
+        for name in source_files()
         if name.endswith((".md", ".py"))
         for path in PATH.findall(prose(name))
         if path not in known and not path.startswith(USERS_DIRECTORIES)
@@ -63,7 +60,7 @@ def test_each_cited_file_exists():
 
 def test_each_function_that_the_internals_cite_exists():
     """`Class.method()` requires a module that defines both."""
-    modules = [name for name in tracked() if name.startswith("raftlog/") and name.endswith(".py")]
+    modules = [name for name in source_files() if name.startswith("raftlog/") and name.endswith(".py")]
     definitions = [set(DEFINITION.findall((ROOT / name).read_text())) for name in modules]
     missing = set()
     for page in (ROOT / "docs/internals").glob("*.md"):
