@@ -59,7 +59,7 @@ from django.contrib.sessions.models import Session  # noqa: E402
 import raftlog.backends  # noqa: E402
 from raftlog.apply.administration import administration_of  # noqa: E402
 from raftlog.apply.metadata.tables import IdempotencyKey  # noqa: E402
-from raftlog.client.this_process import set_current_node  # noqa: E402
+from raftlog.client.this_process import current_node, set_current_node  # noqa: E402
 from raftlog.conf import load_settings  # noqa: E402
 from raftlog.management.commands.raft import find_subcommands  # noqa: E402
 from raftlog.management.raft import repair  # noqa: E402
@@ -151,6 +151,13 @@ def write(key):
     Session.objects.create(session_key=key, expire_date=datetime.now(UTC))
 
 
+def record_applied_index():
+    """PostgreSQL's primary records it some time after a commit. Before that, the write counts as not applied."""
+    if not IS_SQLITE:
+        last_index = current_node().status().last_index
+        wait_until(lambda: inspect_database("default").applied_index >= last_index, "it recorded the index")
+
+
 def start_node():
     node = Node(load_settings())
     node.start()
@@ -190,9 +197,10 @@ def make_hosts():
     empty_host()
     forked(use_stock_backend, lambda: call_command("migrate", "sessions", verbosity=0), lambda: write(ROWS[0]))
     hosts["stock"] = saved_host("stock")
-    forked(lambda: raft("init --adopt --noinput"), start_node, lambda: write(ROWS[1]))
+    forked(lambda: raft("init --adopt --noinput"), start_node, lambda: write(ROWS[1]), record_applied_index)
     forked(lambda: raft(f"backup {BACKUP}"))
-    forked(start_node, lambda: write(ROWS[2]))  # on SQLite this row stays in the write-ahead log
+    # On SQLite, this row stays in the write-ahead log.
+    forked(start_node, lambda: write(ROWS[2]), record_applied_index)
     hosts["alone"] = saved_host("alone")
     forked(add_two_members)
     hosts["member"] = saved_host("member")
