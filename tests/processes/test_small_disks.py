@@ -92,14 +92,8 @@ def test_what_would_fill_a_majority_is_refused(cluster):
     wait_for_no_uploads(cluster)
 
     # The log takes in several times the size of the disk, because it is compacted when space runs short.
-    def save_and_delete():
-        error = a("storage.delete(save('short-lived', bytes(4 << 20)))")
-        assert error is None or "No space left on device: host" in error
-        return error is None
-
     for _ in range(60):
-        wait_until(save_and_delete, timeout=10)  # uploads can outrun the compaction, which checks once a second
-
+        assert a("storage.delete(save('short-lived', bytes(4 << 20)))") is None
     # Many uploads that each fit.
     while (result := a("save('photo', bytes(2 << 20))")) is None:
         pass
