@@ -1,23 +1,11 @@
 """Every host gives a partition the bounds that the primary has computed. Rule: the origin's rows."""
 
-from contextlib import closing
-
 import pytest
 from django.db import transaction
 
 from raftlog.exceptions import NotReplicable
-from tests.backends.postgresql import SCHEMA, Cluster
 
 BOUNDS = "SELECT relname, pg_get_expr(relpartbound, oid) FROM pg_class WHERE relispartition ORDER BY 1"
-
-
-@pytest.fixture
-def hosts(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
-        for host in cluster.hosts:
-            host.catch_up()
-        yield cluster.hosts
-        cluster.assert_equal()
 
 
 def bounds_on(host):

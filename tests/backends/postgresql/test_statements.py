@@ -10,7 +10,7 @@ from django.db import DatabaseError, transaction
 from django.test.utils import CaptureQueriesContext
 
 from raftlog.backends.postgresql.execution.upkeep import without_full
-from tests.backends.postgresql import SCHEMA, Cluster, Database
+from tests.backends.postgresql import Database
 
 
 @pytest.fixture
@@ -18,15 +18,6 @@ def database(django_db_blocker):
     with django_db_blocker.unblock(), closing(Database()) as made:
         yield made
         made.assert_equal()
-
-
-@pytest.fixture
-def hosts(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
-        for host in cluster.hosts:
-            host.catch_up()
-        yield cluster.hosts
-        cluster.assert_equal()
 
 
 def test_comments_of_tracing_tools_change_nothing(database):
