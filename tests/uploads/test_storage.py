@@ -186,16 +186,28 @@ def test_a_large_file_takes_little_memory(log, storage, tmp_path):
     assert (log.hosts[1].root / "large").stat().st_size == 24 * CHUNK_BYTES
 
 
+@pytest.fixture
+def room_for_two_chunks(log, monkeypatch):
+    monkeypatch.setattr("raftlog.client.propose.SPACE_CHECK_INTERVAL", 0)
+    log.check_space = lambda space: "host b is full" if space.file > 2 * CHUNK_BYTES else ""
+
+
+def test_a_file_is_accepted_if_compaction_makes_room_for_it(log, storage):
+    answers = iter(["host b is full"])
+    log.check_space = lambda space: next(answers, "")
+    assert save(storage, "small", b"contents") == "small"
+
+
+@pytest.mark.usefixtures("room_for_two_chunks")
 def test_a_file_without_room_is_refused_before_any_of_it_is_sent(log, storage):
-    log.check_space = lambda space: "host b is full" * (space.file > 2 * CHUNK_BYTES)
     with pytest.raises(OSError, match="host b is full") as raised:
         save(storage, "large", bytes(3 * CHUNK_BYTES))
     assert raised.value.errno == errno.ENOSPC
     assert not log.entries
 
 
+@pytest.mark.usefixtures("room_for_two_chunks")
 def test_a_stream_that_outgrows_the_room_is_refused_and_discarded(log, storage):
-    log.check_space = lambda space: "host b is full" * (space.file > 2 * CHUNK_BYTES)
     stream = SimpleNamespace(chunks=lambda: [bytes(3 * CHUNK_BYTES)])
     with pytest.raises(OSError, match="host b is full"):
         storage.save("large", stream)
