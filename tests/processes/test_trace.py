@@ -13,7 +13,8 @@ from raftlog.testing.processes import ProcessCluster
 
 pytestmark = pytest.mark.long("scenarios")
 
-MAX_CALLS = 2_400  # 2,100 were seen
+TARGET_CALLS = 2_400  # set when a write made 2,100
+CURRENT_CALLS = 2_500
 QUIET = {"ELECTION_TIMEOUT": 2, "HEARTBEAT_INTERVAL": 0.6}
 SCRIPT = """
 import time
@@ -27,9 +28,10 @@ for _ in range(30):
 """
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="about 2,500 calls since read leases and the apply limit were added")
-def test_one_create_makes_no_more_calls_than_it_did(tmp_path):
+@pytest.fixture(scope="module")
+def calls_of_one_create(tmp_path_factory):
     """Heartbeats and other chores fall into some of the thirty writes. So the least counts."""
+    tmp_path = tmp_path_factory.mktemp("trace")
     settings, environment = "tests.processes.traced_settings", {"TRACES": str(tmp_path)}
     with ProcessCluster(3, tmp_path, settings_module=settings, environment=environment, options=QUIET) as cluster:
         cluster.start()
@@ -42,4 +44,13 @@ def test_one_create_makes_no_more_calls_than_it_did(tmp_path):
     whole = [write for write in writes if write.count(["apply/metadata/applied.py", "write_applied"]) == 3]
     files = Counter(file for file, _ in min(whole, key=len))
     print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
-    assert files.total() <= MAX_CALLS
+    return files.total()
+
+
+@pytest.mark.xfail(raises=AssertionError, reason="about 2,500 calls since read leases and the apply limit were added")
+def test_one_create_stays_within_the_target(calls_of_one_create):
+    assert calls_of_one_create <= TARGET_CALLS
+
+
+def test_one_create_has_not_grown_further(calls_of_one_create):
+    assert calls_of_one_create <= CURRENT_CALLS * 1.05
