@@ -47,7 +47,7 @@ def calls_of_one_create(tmp_path_factory):
     return files.total()
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="about 2,500 calls since read leases and the apply limit were added")
+@pytest.mark.xfail(raises=AssertionError, reason="usually about 2,500 calls since read leases and the apply limit")
 def test_one_create_stays_within_the_target(calls_of_one_create):
     assert calls_of_one_create <= TARGET_CALLS
 
