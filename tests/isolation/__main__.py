@@ -23,7 +23,7 @@ import psycopg
 
 from tests.debian_source import POSTGRESQL, fetch
 from tests.isolation.compare import judge
-from tests.isolation.expected import EXPECTED
+from tests.isolation.expected import expected_outcome, is_expected
 from tests.isolation.sides import Broken, Side
 from tests.isolation.specs import chosen, parse
 
@@ -98,10 +98,9 @@ def main():
     outcomes = [each["outcome"] for each in results.values()]
     print(", ".join(f"{outcome}: {outcomes.count(outcome)}" for outcome in WORST_FIRST if outcome in outcomes))
     print(f"{outcomes.count('agrees')} of {len(outcomes)} specs agree")
-    expected = {name: EXPECTED[name][0] if name in EXPECTED else "agrees" for name in results}
-    surprises = [name for name, result in results.items() if result["outcome"] != expected[name]]
+    surprises = [name for name, result in results.items() if not is_expected(name, result["outcome"])]
     for name in surprises:
-        print(f"{name}: {results[name]['outcome']}, but tests/isolation/expected.py has: {expected[name]}")
+        print(f"{name}: {results[name]['outcome']}, but tests/isolation/expected.py has: {expected_outcome(name)}")
     return int(bool(surprises) or not results)
 
 
