@@ -22,9 +22,9 @@ EXPECTED: dict[str, tuple[str, str]] = {
     "multiple-cic": ("hangs", "the nodes build the index, so its function cannot release the application's lock"),
     "partition-drop-index-locking": ("differs", "pg_stat_activity shows raftlog's own last statement"),
     "plpgsql-toast": ("differs", "a code block cannot COMMIT"),
-    "stats": ("differs", "each server has its own statistics, and the node's session reports those of a NOTIFY"),
+    "stats": ("differs", "each server has its own statistics"),
 }
-# The difference depends on timing, so these specs sometimes agree.
+# These specs differ only in some runs. In others they agree, at once or after the hosts have caught up.
 INTERMITTENT = {"stats"}
 
 
