@@ -1,7 +1,9 @@
 """A connection behaves as one session: it keeps all of its state, or fails until it is closed (rule: sessions)."""
 
+import inspect
 import signal
 import threading
+import traceback
 from contextlib import closing, contextmanager
 
 import pytest
@@ -381,14 +383,40 @@ def test_psycopg_cancels_the_session_that_runs_the_query(cluster, follower, meth
         follower.run(SLOW)
 
 
+@contextmanager
+def ctrl_c():
+    """Yield a function with which another thread interrupts this one while it waits for the server.
+
+    psycopg 3.3 cannot read the cancelled query's result if KeyboardInterrupt has ended the generator that runs the
+    query. It then leaves the connection unusable, with or without raftlog, so a signal at that moment is sent again.
+    """
+    main = threading.get_ident()
+    interrupted = threading.Event()
+
+    def interrupt(signum, frame):
+        is_in_generator = any(each.f_code.co_flags & inspect.CO_GENERATOR for each, _ in traceback.walk_stack(frame))
+        if not is_in_generator and not interrupted.is_set():
+            interrupted.set()
+            raise KeyboardInterrupt
+
+    def press():
+        while not interrupted.is_set():
+            signal.pthread_kill(main, signal.SIGINT)
+            interrupted.wait(1)
+
+    handler = signal.signal(signal.SIGINT, interrupt)
+    try:
+        yield press
+    finally:
+        interrupted.set()
+        signal.signal(signal.SIGINT, handler)
+
+
 @pytest.mark.parametrize("before", ["", LOCK])
-def test_ctrl_c_cancels_the_query_and_leaves_the_connection_usable(cluster, follower, before, request):
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job would ignore it
-    request.addfinalizer(lambda: signal.signal(signal.SIGINT, handler))
+def test_ctrl_c_cancels_the_query_and_leaves_the_connection_usable(cluster, follower, before):
     follower.run("SET statement_timeout = '20s'")
     follower.run(before)
-    main = threading.get_ident()
-    with once_running(cluster, lambda: signal.pthread_kill(main, signal.SIGINT)), pytest.raises(KeyboardInterrupt):
+    with ctrl_c() as press, once_running(cluster, press), pytest.raises(KeyboardInterrupt):
         follower.run(SLOW)
     assert follower.run(WRITE) == 1
 
