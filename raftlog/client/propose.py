@@ -29,7 +29,7 @@ from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
 
 MAX_TIMEOUT: Final = 86_400  # seconds
-SPACE_CHECKS: Final = 10  # failed checks of the free space before a refusal; they span two rounds of log compaction
+SPACE_TIMEOUT: Final = 2.25  # seconds for which a lack of space may last; they span two rounds of log compaction
 SPACE_CHECK_INTERVAL: Final = 0.25  # seconds
 
 Result = TypeVar("Result")
@@ -161,24 +161,26 @@ def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
 # Entries of any kind
 
 
+@forks.using_node
 def missing_space(space: RequiredSpace) -> str:
     """Return why this host or a majority has no room, or "" (rule: disk space). Raises NotProposed.
 
     A fast writer can fill a small disk with entries that compaction is about to remove, so a failed check is repeated.
     The caller waits for that, and not the node, whose threads must stay free to report the full disk.
     """
-    for _ in range(SPACE_CHECKS - 1):
-        if not _check_space(space):
-            return ""
-        time.sleep(SPACE_CHECK_INTERVAL)
-    return _check_space(space)
+    deadline = clock.monotonic() + min(SPACE_TIMEOUT, limits().timeout)
+    with Wait(WaitEvent.NODE):
+        while True:
+            is_last = clock.monotonic() >= deadline  # before the check, whose answer may be old when it arrives
+            reason = _check_space(space)
+            if not reason or is_last:
+                return reason
+            time.sleep(SPACE_CHECK_INTERVAL)
 
 
-@forks.using_node
 def _check_space(space: RequiredSpace) -> str:
     try:
-        with Wait(WaitEvent.NODE):
-            return str(getattr(current_session().proposer, "check_space", lambda space: "")(space))
+        return str(getattr(current_session().proposer, "check_space", lambda space: "")(space))
     except RequestFailed as error:
         raise NodeUnavailable(f"the free disk space could not be checked: {error.text}") from error
 

@@ -15,8 +15,9 @@ from django.core.files.uploadedfile import TemporaryUploadedFile
 
 from raftlog import CommandContext, TransactionConflict, retry_on_conflict
 from raftlog.apply.applying import applying
+from raftlog.client import waits
 from raftlog.client.node_log import NodeLog, log_replaced
-from raftlog.client.propose import proposing_to
+from raftlog.client.propose import SPACE_CHECK_INTERVAL, proposing_to
 from raftlog.client.session import NO_ANSWER
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions import InsideTransaction, NotProposed, OutcomeUnknown
@@ -188,14 +189,25 @@ def test_a_large_file_takes_little_memory(log, storage, tmp_path):
 
 @pytest.fixture
 def room_for_two_chunks(log, monkeypatch):
-    monkeypatch.setattr("raftlog.client.propose.SPACE_CHECK_INTERVAL", 0)
+    monkeypatch.setattr("raftlog.client.propose.SPACE_TIMEOUT", 0)
     log.check_space = lambda space: "host b is full" if space.file > 2 * CHUNK_BYTES else ""
 
 
 def test_a_file_is_accepted_if_compaction_makes_room_for_it(log, storage):
     answers = iter(["host b is full"])
     log.check_space = lambda space: next(answers, "")
-    assert save(storage, "small", b"contents") == "small"
+    with waits.timed() as waited:
+        assert save(storage, "small", b"contents") == "small"
+    assert waited[waits.WaitEvent.NODE] >= SPACE_CHECK_INTERVAL
+
+
+def test_the_proposal_timeout_limits_the_wait_for_compaction(log, storage, settings, monkeypatch):
+    monkeypatch.setattr("raftlog.client.propose.SPACE_TIMEOUT", 3600)
+    settings.RAFTLOG = {"PROPOSAL_TIMEOUT": 0.5}
+    answers = iter(["host b is full"] * 5)  # the sixth check would come after 1.25 s
+    log.check_space = lambda space: next(answers, "")
+    with pytest.raises(OSError, match="host b is full"):
+        save(storage, "small", b"contents")
 
 
 @pytest.mark.usefixtures("room_for_two_chunks")
