@@ -16,7 +16,7 @@ from django.utils.translation import gettext_lazy as _
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.admin.permissions import visibility_for
 from raftlog.apply.failures import decode_failure, refusal_of
-from raftlog.apply.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.commands import codec
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError

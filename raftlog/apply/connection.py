@@ -18,7 +18,7 @@ from raftlog.apply.metadata.applied import Applied, read_applied
 from raftlog.apply.metadata.tables import has_tables
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort, port_of
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions import DatabaseReplaced, InvalidEntry, MalformedEntry, UnknownEntry
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, WRITE_SET_KINDS

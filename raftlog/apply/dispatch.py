@@ -20,7 +20,7 @@ from raftlog.apply.failures import describe_refusal, encode_failure
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.modes import Mode, RetryBatch
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, Unexplained, encode_apply_result
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Unexplained, encode_apply_result
 from raftlog.apply.transactions.write_set import CommandResult
 from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
 from raftlog.raft.consensus.configuration import decode_configuration

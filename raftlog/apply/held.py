@@ -14,8 +14,8 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.apply.metadata.running_hash import History
-from raftlog.apply.transactions.certify import Unexplained
 from raftlog.apply.transactions.fingerprint import Unhashed
+from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions import NeedsSnapshot
 
 REFUSAL_RETRY: Final = 2.0  # seconds until this host retries an entry that its database rejected

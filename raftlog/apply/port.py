@@ -17,8 +17,8 @@ from django.core.exceptions import ImproperlyConfigured
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.applier import BaseApplier
-from raftlog.apply.transactions.certify import ApplyResult
 from raftlog.apply.transactions.fingerprint import Unhashed
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import CommandResult, UpkeepStatement, WriteSet
 
 

@@ -71,8 +71,9 @@ class BaseSnapshot(ABC):
     def blocks_others(self) -> bool:
         return False
 
+    @abstractmethod
     def last_written(self, table: str, key: list[Any]) -> int:
-        return self._versions.newest_row(table.removesuffix(COMPUTED), [tuple(key)])
+        """Return an index after which no entry has written this row, or 0 if none ever has."""
 
     def virtual_table_contents(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
         """Yield each virtual table's name, its contents, and whether it passes its module's integrity check."""

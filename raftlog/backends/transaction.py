@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 
 from raftlog.apply.transactions import fragments
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.write_set import Upkeep, WriteSet, encode_write_set
 from raftlog.client import effects, freshness
 from raftlog.client.freshness import ReadTables

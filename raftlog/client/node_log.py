@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from math import inf
 
 from raftlog.apply.failures import proposal_failure, refusal_of
-from raftlog.apply.transactions.certify import ApplyResult, ResultOnPrimary, decode_apply_result
+from raftlog.apply.transactions.results import ApplyResult, ResultOnPrimary, decode_apply_result
 from raftlog.apply.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
 from raftlog.client import effects, propose
 from raftlog.client.primary_rounds import confirm_primary

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from django.db import utils
 from django.db.utils import IntegrityError
 
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.exceptions.database import TransactionConflict, TransactionTooLarge, UniqueConflict
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.client.node_log import NodeLog, apply_result_of
 from raftlog.client.primary_rounds import PrimaryRounds
 from raftlog.client.read_rounds import ReadRounds

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from raftlog.apply.transactions.applier import BaseApplier
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest

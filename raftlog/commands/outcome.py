@@ -13,7 +13,7 @@ from django.db import InterfaceError, OperationalError, connections
 
 from raftlog.apply.failures import decode_failure
 from raftlog.apply.metadata.sessions import read_sessions
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.client import propose
 from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.read_rounds import current_rounds

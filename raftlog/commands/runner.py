@@ -16,7 +16,7 @@ from raftlog.apply.failures import Blame, blame, encode_failure, is_refusal, lac
 from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.metadata.tables import IdempotencyKey, require_table
 from raftlog.apply.modes import Mode, RetryBatch
-from raftlog.apply.transactions.certify import Unexplained
+from raftlog.apply.transactions.results import Unexplained
 from raftlog.commands import codec, idempotency
 from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext

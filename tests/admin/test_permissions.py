@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftlog.apply.failures import encode_failure
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import (
     FORMAT,
     Deletes,

@@ -7,7 +7,7 @@ import sqlite3
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.client.node_log import use_log
 from raftlog.raft.coordinator.messages import AllocatedKeys

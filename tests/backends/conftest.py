@@ -8,7 +8,7 @@ import pytest
 from django.db import connections
 from django.db.backends.sqlite3._functions import register
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema

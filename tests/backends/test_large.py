@@ -11,7 +11,7 @@ from django.db.models.functions import Concat, Now, Random, Upper
 
 from raftlog.apply.metadata.changes import TABLE, Group
 from raftlog.apply.transactions import fragments
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import HAS_REPLAYS, decode_write_set
 from raftlog.exceptions.database import TransactionConflict, TransactionTooLarge
 from tests.backends import cluster as sqlite

@@ -16,7 +16,7 @@ import pytest
 from django.db import DatabaseError, IntegrityError, connections, transaction
 from django.db.models import Case, Count, Exists, F, FilteredRelation, Max, OuterRef, Q, Subquery, When
 
-from raftlog.apply.transactions.versions import WrittenValues
+from raftlog.backends.sqlite3.apply.versions import WrittenValues
 from raftlog.backends.sqlite3.optimistic import lookups
 from raftlog.backends.sqlite3.schema import table_schema as schema
 from raftlog.sql import conditions

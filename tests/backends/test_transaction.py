@@ -5,7 +5,7 @@ import random
 import pytest
 from django.db import DatabaseError, models, transaction
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
 from tests.seeds import seeds

@@ -20,7 +20,7 @@ from django.urls import path
 from rest_framework.decorators import api_view
 
 from raftlog import retry_on_conflict
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.client import effects
 from raftlog.client.effects import Effects
 from raftlog.client.node_log import use_log

@@ -11,7 +11,7 @@ import pytest
 from django.db import connections, transaction
 
 from raftlog.apply.metadata.sessions import SESSION_TTL
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.client import propose
 from raftlog.client import write_lock as cluster_write_locks
 from raftlog.client.node_log import log_for

@@ -4,7 +4,7 @@ import pytest
 from django.db import IntegrityError, OperationalError
 
 import raftlog
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, encode_apply_result
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import FORMAT, WriteSet
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
 from raftlog.commands import codec

@@ -37,7 +37,7 @@ IN_MEMORY = {
 # Named tuples that are sent or stored outside any struct.
 TUPLES = {
     "operations.divergence.differences.Row",
-    "apply.transactions.certify.ApplyResult",
+    "apply.transactions.results.ApplyResult",
     "apply.transactions.fingerprint.Remainder",
 }
 # Modules whose structs stay in memory, or that need optional libraries or their own environment.

@@ -14,7 +14,7 @@ from django.test import Client, RequestFactory, override_settings
 from django.urls import path
 
 import raftlog
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.idempotency_key import IdempotencyName

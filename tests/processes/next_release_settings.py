@@ -1,7 +1,7 @@
 """Settings that turn raftlog into a later release, whose feature version changes certification."""
 
 from raftlog.apply import features
-from raftlog.apply.transactions.certify import ApplyStatus, Refused
+from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.testing.node_settings import *  # noqa: F403
 

@@ -8,7 +8,7 @@ from django.views.debug import SafeExceptionReporterFilter
 
 from raftlog import conf
 from raftlog.apply.held import Held
-from raftlog.apply.transactions.certify import Unexplained
+from raftlog.apply.transactions.results import Unexplained
 from raftlog.operations.backup.store import BackupError, BackupStore
 
 

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.apply.transactions.certify import decode_apply_result
+from raftlog.apply.transactions.results import decode_apply_result
 from raftlog.apply.transactions.write_set import HASH_BYTES
 from raftlog.raft.consensus.entries import WRITE_SET_KINDS
 from raftlog.raft.server.ports import APPLIED

@@ -1,1 +1,1 @@
-"""Transactions and schema changes: write sets, certification, and how they are applied."""
+"""Transactions and schema changes: write sets, how they are applied, and their results."""

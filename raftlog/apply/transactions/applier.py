@@ -17,9 +17,9 @@ from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.altered import Rows
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fragments import FRAGMENT_TABLE, FragmentStore
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable
 from raftlog.apply.transactions.versions import BaseVersions, Recent
 from raftlog.apply.transactions.well_formed import check_values, check_write_set

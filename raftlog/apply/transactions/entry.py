@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import Any
 
 from raftlog.apply.metadata.changes import Group
-from raftlog.apply.transactions.certify import ApplyResult, Unexplained
+from raftlog.apply.transactions.results import ApplyResult, Unexplained
 
 
 class BaseEntry(ABC):

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.apply.transactions.certify import ApplyStatus, Refused
+from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import (
     Fragment,
     Fragments,

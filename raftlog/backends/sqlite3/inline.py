@@ -6,7 +6,7 @@ there is nothing to wait for and no transaction is optimistic.
 
 from __future__ import annotations
 
-from raftlog.apply.transactions.certify import APPLIED, ApplyResult
+from raftlog.apply.transactions.results import APPLIED, ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.locks.cluster_lock import NoClusterLock
 from raftlog.backends.sqlite3.schema.altering import Classification

@@ -14,7 +14,7 @@ import sqlite3
 
 from django.db.utils import IntegrityError
 
-from raftlog.apply.transactions.certify import Refused
+from raftlog.apply.transactions.results import Refused
 from raftlog.apply.transactions.step_builder import StepBuilder
 from raftlog.apply.transactions.write_set import FOREIGN_KEYS_OFF, FORMAT, SOLE_WRITER, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier

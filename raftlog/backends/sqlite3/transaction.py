@@ -22,7 +22,7 @@ from typing import Any, Final, TypeVar
 
 from django.db.utils import IntegrityError
 
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, Refused
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import HAS_REPLAYS, HAS_STATEMENTS, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier

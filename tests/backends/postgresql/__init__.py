@@ -12,8 +12,8 @@ import psycopg
 from django.db import connections
 from psycopg.conninfo import make_conninfo
 
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
 from raftlog.apply.transactions.fingerprint import sum_of
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, ResultOnPrimary
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
 from raftlog.backends.postgresql.apply.applier import TransactionApplier

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager, suppress
 import pytest
 from django.db import Error, transaction
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import Abort, decode_write_set
 from raftlog.backends.postgresql.primary.gate import Gate
 from raftlog.backends.postgresql.transaction import interruption

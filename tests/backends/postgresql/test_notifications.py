@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from django.db import transaction
 
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions, rewritten
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.postgresql import Cluster, connect, settings

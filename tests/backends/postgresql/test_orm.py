@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 from django.db import DataError, IntegrityError, OperationalError, ProgrammingError, models, transaction
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import decode_write_set
 from tests.backends.postgresql import Cluster
 

@@ -9,7 +9,7 @@ import pytest
 from django.db import connection
 
 from raftlog.apply.modes import Mode
-from raftlog.apply.transactions.certify import decode_apply_result
+from raftlog.apply.transactions.results import decode_apply_result
 from raftlog.apply.transactions.write_set import (
     DELETE,
     FORMAT,

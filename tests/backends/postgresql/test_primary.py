@@ -8,7 +8,7 @@ import psycopg
 import pytest
 from django.db import OperationalError, connections, transaction
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import Abort, decode_write_set
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.primary import gate

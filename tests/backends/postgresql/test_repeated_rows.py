@@ -12,7 +12,7 @@ from django.test.utils import isolate_apps
 
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions import step_builder
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.schema.table_schema import Schema

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 from django.db import DatabaseError, IntegrityError, OperationalError, models, transaction
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends import postgresql

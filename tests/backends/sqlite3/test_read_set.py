@@ -11,7 +11,7 @@ from django.contrib.contenttypes.models import ContentType
 from django.db import transaction
 
 from raftlog.apply.transactions.table_schema import MANY_VALUES
-from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
+from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.sql.statements import describe
 from raftlog.client.effects import Effects

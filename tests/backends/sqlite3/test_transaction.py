@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
@@ -252,7 +252,7 @@ def test_conflicts_are_raised_at_commit_and_change_nothing(database):
         def commit(self, write_set, body, applier=None, lock=None):
             return self.apply_result
 
-    from raftlog.apply.transactions.certify import ApplyResult
+    from raftlog.apply.transactions.results import ApplyResult
 
     before = database.run("SELECT * FROM parent")
     for kind, expected in (

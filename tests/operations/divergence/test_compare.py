@@ -7,7 +7,7 @@ import pytest
 
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.running_hash import History, Link
-from raftlog.apply.transactions.certify import Unexplained
+from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions import NodeUnavailable
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.raft.consensus.configuration import Configuration, Server

@@ -11,8 +11,8 @@ import pytest
 from django.db import connection
 
 from raftlog.apply.metadata.tables import read_diverged
-from raftlog.apply.transactions.certify import ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.fingerprint import sum_of
+from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader

@@ -15,7 +15,7 @@ from django.db import OperationalError, connection, transaction
 from django.db.models import F
 
 from raftlog import retry_on_conflict
-from raftlog.apply.transactions.certify import ApplyStatus
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.utils import clock
 
 

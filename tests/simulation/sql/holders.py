@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.apply.transactions.certify import ApplyStatus, decode_apply_result
+from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.coordinator.coordinator import Coordinator

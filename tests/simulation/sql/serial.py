@@ -15,7 +15,7 @@ import msgspec
 from django.db import connections
 
 from raftlog.apply.batch import Entry
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, decode_apply_result
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
 from raftlog.commands.context import CommandContext

@@ -24,9 +24,9 @@ from raftlog.apply.metadata.changes import Group
 from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
 from raftlog.apply.transactions.applier import BaseApplier
-from raftlog.apply.transactions.certify import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, sum_of
+from raftlog.apply.transactions.results import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import (
     HAS_NOTIFICATIONS,
@@ -401,7 +401,7 @@ class TransactionEntry(BaseEntry):
         versions = self.versions
         index = self.index
         for name, difference in origin.differences.items():
-            versions.record_change(name, index, int.from_bytes(difference, "big"), all_rows=False)
+            versions.record_change(name, index, int.from_bytes(difference, "big"))
         for name in origin.replayed:
             versions.leave_unhashed(name, index)
         for altered in self.write_set.altered:
@@ -435,7 +435,7 @@ class TransactionEntry(BaseEntry):
             self._altered[name] = fingerprint
             index = self.index
             table_versions = TableVersions(
-                changed=index, schema_changed=index, all_rows=index, fingerprint=fingerprint, unhashed=unhashed
+                changed=index, schema_changed=index, fingerprint=fingerprint, unhashed=unhashed
             )
             self.versions.set_table(name, table_versions)
 

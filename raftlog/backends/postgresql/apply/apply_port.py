@@ -14,7 +14,7 @@ import psycopg
 
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import CommandResult, Notifications, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply import queued_commands
 from raftlog.backends.postgresql.apply.applier import TransactionApplier

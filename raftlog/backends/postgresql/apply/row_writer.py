@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any
 
-from raftlog.apply.transactions.certify import ApplyStatus, Refused
+from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash
 from raftlog.backends.postgresql.apply.batching_cursor import CHANGES_A_ROW, BatchingCursor
 from raftlog.backends.postgresql.capture.row_text import Image, record

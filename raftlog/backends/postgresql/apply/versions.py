@@ -6,16 +6,23 @@ holder of the advisory lock.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import Final
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions import versions
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.schema.column_types import identifier
 
-# The columns of raftlog_tables after its key `name`, with their types.
-_COLUMNS: Final = dict.fromkeys(versions.TableVersions._fields, "bigint") | {"fingerprint": "bytea"}
+_TABLE_VERSIONS: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, "
+    "schema_changed bigint NOT NULL, fingerprint bytea NOT NULL, unhashed bigint NOT NULL)"
+)
+_STORE: Final = (
+    "INSERT INTO {}raftlog_tables SELECT * FROM unnest(%s::text[], %s::bigint[], %s::bigint[], %s::bytea[], "
+    "%s::bigint[]) ON CONFLICT (name) DO UPDATE SET changed = excluded.changed, "
+    "schema_changed = excluded.schema_changed, fingerprint = excluded.fingerprint, unhashed = excluded.unhashed"
+)
 
 
 class Versions(versions.BaseVersions):
@@ -24,6 +31,7 @@ class Versions(versions.BaseVersions):
     vendor = "postgresql"
     placeholder = "%s"
     current_row = CURRENT_ROW
+    checkpoint_tables = (_TABLE_VERSIONS,)
     _cursor: BatchingCursor
 
     def __init__(self, cursor: BatchingCursor, schema: str) -> None:
@@ -54,13 +62,9 @@ class Versions(versions.BaseVersions):
                 checkpoint.update(due)
         return encoded
 
-    def _store_tables(self, rows: Sequence[tuple[Any, ...]]) -> None:
-        if not rows:
-            return
-        arrays = ", ".join(f"%s::{column_type}[]" for column_type in ["text", *_COLUMNS.values()])
-        assignments = ", ".join(f"{column} = excluded.{column}" for column in _COLUMNS)
-        self._cursor.defer(
-            f"INSERT INTO {self.schema_prefix}raftlog_tables SELECT * FROM unnest({arrays}) "
-            f"ON CONFLICT (name) DO UPDATE SET {assignments}",
-            [list(column) for column in zip(*rows, strict=True)],
-        )
+    def _store_tables(self, tables: Mapping[str, versions.TableVersions]) -> None:
+        rows = [
+            (name, each.changed, each.schema_changed, each.fingerprint, each.unhashed) for name, each in tables.items()
+        ]
+        if rows:
+            self._cursor.defer(_STORE.format(self.schema_prefix), [list(column) for column in zip(*rows, strict=True)])

@@ -25,7 +25,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.sql import quote
 
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus, ResultOnPrimary
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, ResultOnPrimary
 from raftlog.apply.transactions.write_set import (
     HAS_NOTIFICATIONS,
     HAS_REPLAYS,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from psycopg.pq import TransactionStatus
 
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.transaction.commit import COMMIT, Commit

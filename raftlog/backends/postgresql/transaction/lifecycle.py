@@ -18,7 +18,7 @@ from psycopg import errors
 from psycopg.pq import TransactionStatus
 
 from raftlog.apply.applying import is_applying, runs_command
-from raftlog.apply.transactions.certify import ApplyResult
+from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.postgresql.apply.applier import BEGIN_APPLY, TransactionApplier
 from raftlog.backends.postgresql.apply.unblocker import Unblocker

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from raftlog.apply.transactions.certify import ApplyStatus, Refused
+from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import Addition, is_same
 from raftlog.backends.sqlite3.schema.columns import is_integer
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from raftlog.apply.failures import describe_refusal, is_refusal
 from raftlog.apply.transactions.applier import BaseApplier
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.fingerprint import sum_of
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import Captured, WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry

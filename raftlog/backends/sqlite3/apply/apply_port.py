@@ -16,7 +16,7 @@ from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import WriteSet, decode_write_set
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor

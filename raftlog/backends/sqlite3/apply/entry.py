@@ -13,20 +13,12 @@ from functools import partial
 from typing import Any, Final, Protocol
 
 from raftlog.apply.metadata.changes import Group
-from raftlog.apply.transactions.certify import (
-    APPLIED,
-    ApplyResult,
-    ApplyStatus,
-    Refused,
-    Unexplained,
-    check_keys_in_order,
-    check_unchanged_since,
-)
 from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fingerprint import Remainder, row_hash_as_int
 from raftlog.apply.transactions.fragments import FragmentStore
+from raftlog.apply.transactions.results import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, NO_VERSIONS
+from raftlog.apply.transactions.versions import NO_VERSIONS
 from raftlog.apply.transactions.write_set import (
     DELETE,
     FAST_PATH,
@@ -48,13 +40,14 @@ from raftlog.apply.transactions.write_set import (
     row_hash,
 )
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
+from raftlog.backends.sqlite3.apply.certify import check_keys_in_order, check_unchanged_since
 from raftlog.backends.sqlite3.apply.counters import LAST_KEY, counter_of, first_free_key, read_counters, set_counter
 from raftlog.backends.sqlite3.apply.entry_changes import EntryChanges
 from raftlog.backends.sqlite3.apply.project_triggers import ProjectTriggers
 from raftlog.backends.sqlite3.apply.references import References, related_tables
 from raftlog.backends.sqlite3.apply.statistics import write_statistics
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
-from raftlog.backends.sqlite3.apply.versions import Versions
+from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS, Versions
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set

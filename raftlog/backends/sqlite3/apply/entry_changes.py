@@ -15,7 +15,7 @@ from raftlog.apply.transactions.altered import adopt
 from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, row_hash_as_int, sum_of
 from raftlog.apply.transactions.row_ids import Key, ids_of
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS, BaseVersions, TableVersions, WrittenValues
+from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import (
     INSERT,
     UPDATE,
@@ -31,6 +31,7 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.backends.sqlite3.apply.counters import counter_of, set_counter
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
+from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS, Versions, WrittenValues
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 
 _Unversioned = Checksum | Statistics | Fragment  # these steps change nothing that certification looks at
@@ -46,7 +47,7 @@ class _Fingerprint(NamedTuple):
 class EntryChanges:
     """Collects the changes of the entry at `index` while its steps run, and then records them."""
 
-    def __init__(self, index: int, write_set: WriteSet, versions: BaseVersions) -> None:
+    def __init__(self, index: int, write_set: WriteSet, versions: Versions) -> None:
         self._index = index
         self._write_set = write_set
         self._versions = versions
@@ -135,8 +136,9 @@ class EntryChanges:
         """Update the versions of the tables and rows that the entry has written."""
         self._record_counters()
         for name, difference in self._differences.items():
-            all_rows = name in self._whole_tables or len(self._keys[name]) > MAX_VERSIONED_ROWS
-            self._versions.record_change(name, self._index, difference, all_rows=all_rows)
+            self._versions.record_change(name, self._index, difference)
+            if name in self._whole_tables or len(self._keys[name]) > MAX_VERSIONED_ROWS:
+                self._versions.set_all_rows(name, self._index)
         if self._keys or not all(isinstance(step, _Unversioned) for step in self._write_set.steps):
             self._record_rows()
 

@@ -1,16 +1,37 @@
-"""Stores row and table versions (apply/transactions/versions.py) in SQLite."""
+"""SQLite's versions: those of tables (apply/transactions/versions.py) and of rows, which certification compares.
+
+Each row has a version under its ID (apply/transactions/row_ids.py), and so has each value by which rows are looked up
+(table_schema.Lookup). Their checkpoint is the table raftlog_rows.
+
+Old row versions are pruned, table by table, after the table's `all_rows` version has been raised to cover them. A
+transaction therefore conflicts needlessly only if, while it runs, others write a whole generation of that table's rows.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from raftlog.apply.transactions.versions import BaseVersions
+from raftlog.apply.transactions.row_ids import Key, ids_in_portions, ids_of, offset
+from raftlog.apply.transactions.table_schema import MANY_VALUES, TableSchema
+from raftlog.apply.transactions.versions import NO_VERSIONS, BaseVersions, Recent, TableVersions
 
+# If a write set has more rows of one table than this, it updates the version of the whole table instead. If it has more
+# lookup values, MANY_VALUES stands for all of them.
+MAX_VERSIONED_ROWS: Final = 4_096
+# The checkpoint keeps the current and the previous generation of each table's row versions. A generation has this many.
+GENERATION: Final = 65_536
 _CHUNK: Final = 500  # IDs in one query, which is well below SQLite's limit on parameters
+
+_TABLE_VERSIONS: Final = (
+    "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, "
+    "schema_changed bigint NOT NULL, fingerprint blob NOT NULL, unhashed bigint NOT NULL, all_rows bigint NOT NULL, "
+    "key_term bigint NOT NULL, other_keys bigint NOT NULL, stored bigint NOT NULL, generation bigint NOT NULL, "
+    "generation_rows bigint NOT NULL) WITHOUT ROWID"
+)
 _ROW_VERSIONS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_rows (name text NOT NULL, id bigint NOT NULL, changed bigint NOT NULL, "
-    "PRIMARY KEY (name, id)){options}"
+    "PRIMARY KEY (name, id)) WITHOUT ROWID"
 )
 
 
@@ -20,9 +41,69 @@ class Versions(BaseVersions):
     vendor = "sqlite"
     placeholder = "?"
     schema_prefix = "main."
-    row_tables = (_ROW_VERSIONS,)
+    checkpoint_tables = (_TABLE_VERSIONS, _ROW_VERSIONS)
+
+    def forget(self) -> None:
+        super().forget()
+        self._pruned: dict[str, int] = {}  # table -> the entry up to which close() deletes its row versions
+
+    # Queries
+
+    def may_have_changed(self, names: set[str], base: int) -> set[str]:
+        """Return those of the tables that may have a version above `base`. A request reads many that have none."""
+        recent = self.positions()
+        changed = {*recent.tables, *recent.rows, *self._due.tables}
+        if not names <= changed:
+            columns = ("changed", "schema_changed", "all_rows", "stored")
+            is_newer = " OR ".join(f"{column} > ?" for column in columns)
+            rows = self._rows(f"SELECT name FROM {{}}raftlog_tables WHERE {is_newer}", *[base] * len(columns))
+            changed.update(name for (name,) in rows)
+        return names & changed
+
+    def newest_row(self, name: str, keys: list[Key], base: int = 0) -> int:
+        """Return the last entry after `base` that may have written any of these rows, or `base` if there is none."""
+        newer = [rows for rows in (self.positions().rows.get(name), self._due.rows.get(name)) if rows]
+        found = self.table(name)
+        newest = max(base, found.all_rows, found.schema_changed)
+        is_stored = found.stored > newest
+        for ids in ids_in_portions(keys) if newer or is_stored else ():
+            newest = max([newest, *(rows[each] for rows in newer for each in rows.keys() & ids)])
+            if ids and is_stored:
+                newest = max(newest, self._stored_row(name, sorted(ids)))
+        return newest
+
+    # Changes
+
+    def set_rows(self, name: str, ids: set[int], index: int) -> None:
+        """Record that entry `index` wrote or locked these rows, unless the table's `all_rows` already says so."""
+        recent = self.open()
+        if ids and recent.tables.get(name, NO_VERSIONS).all_rows != index:
+            recent.rows[name] = recent.rows.get(name, {}) | dict.fromkeys(sorted(ids), index)
+
+    def set_all_rows(self, name: str, index: int) -> None:
+        """Record that entry `index` may have written any row of the table."""
+        self.open().tables[name] = self.table(name)._replace(all_rows=index)
+
+    def leave_unhashed(self, name: str, index: int) -> None:
+        super().leave_unhashed(name, index)
+        self.set_all_rows(name, index)
+
+    def _move_to_checkpoint(self, recent: Recent, index: int) -> None:
+        """Also start a new generation of row versions for each table whose current one is full."""
+        for name in recent.tables.keys() | recent.rows.keys():
+            found, rows = self.table(name), recent.rows.get(name, {})
+            stored, count = max([found.stored, *rows.values()]), found.generation_rows + len(rows)
+            found = found._replace(stored=stored, generation_rows=count)
+            if count > GENERATION or not found.generation:  # a schema change resets it, and outdates all row versions
+                self._pruned[name] = floor = max(found.all_rows, found.generation)
+                found = found._replace(all_rows=floor, generation=index, generation_rows=0)
+            self._due.tables[name] = found
+            self._due.rows.setdefault(name, {}).update(rows)
+
+    # Statements
 
     def _stored_row(self, name: str, ids: Sequence[int]) -> int:
+        """Return the highest version that the checkpoint has for any of these rows, or 0."""
         return max(self._newest(name, ids[start : start + _CHUNK]) for start in range(0, len(ids), _CHUNK))
 
     def _newest(self, name: str, ids: Sequence[int]) -> int:
@@ -31,15 +112,42 @@ class Versions(BaseVersions):
         [(newest,)] = self._rows(sql, name, *ids)
         return newest or 0
 
-    def _store_tables(self, rows: Sequence[tuple[Any, ...]]) -> None:
-        self._store("raftlog_tables", rows)
-
-    def _store_rows(self, versions: Mapping[str, Mapping[int, int]], pruned: Mapping[str, int]) -> None:
-        self._store("raftlog_rows", sorted((name, *row) for name, rows in versions.items() for row in rows.items()))
-        for name, floor in pruned.items():
+    def _store_checkpoint(self) -> None:
+        super()._store_checkpoint()
+        due = self._due.rows
+        self._store("raftlog_rows", sorted((name, *row) for name, rows in due.items() for row in rows.items()))
+        for name, floor in self._pruned.items():
             self._cursor.execute("DELETE FROM main.raftlog_rows WHERE name = ? AND changed <= ?", (name, floor))
+
+    def _store_tables(self, tables: Mapping[str, TableVersions]) -> None:
+        self._store("raftlog_tables", [(name, *versions) for name, versions in tables.items()])
 
     def _store(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
         if rows:
             placeholders = ",".join("?" * len(rows[0]))
             self._cursor.executemany(f"REPLACE INTO main.{table} VALUES ({placeholders})", rows)
+
+
+class WrittenValues:
+    """Collects the IDs of the values that an entry has written to indexed columns (table_schema.Lookup)."""
+
+    def __init__(self) -> None:
+        self.ids: dict[str, set[int]] = {}  # by table
+        self._many: set[str] = set()  # tables with too many values
+
+    def add(self, table_schema: TableSchema, images: Sequence[Sequence[Any]]) -> None:
+        """Add old and new row images. The entry changes the result of a query for any of their values."""
+        name = table_schema.name
+        if not table_schema.lookups or name in self._many:
+            return
+        ids = self.ids.setdefault(name, set())
+        for _, positions, _, prefix, first_id in table_schema.lookups:
+            for values in {tuple([image[position] for position in positions]) for image in images}:
+                if len(values) == 1 and type(values[0]) is int:
+                    ids.add(offset(first_id, values[0]))
+                elif None not in values:  # an equality never matches NULL
+                    ids |= ids_of([prefix + values])
+                if len(ids) > MAX_VERSIONED_ROWS:
+                    self._many.add(name)
+                    self.ids[name] = ids_of([MANY_VALUES])
+                    return

@@ -23,6 +23,7 @@ from raftlog.backends.sqlite3.inspection.virtual_contents import (
 )
 from raftlog.backends.sqlite3.schema.computed import computed_values, has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.operations.divergence.differences import COMPUTED
 
 PAUSE_STEPS: Final = 100_000  # SQLite virtual machine steps between pauses in a long statement
 
@@ -53,6 +54,8 @@ class TableReader:
 class Snapshot(BaseSnapshot):
     """A consistent view of a SQLite database."""
 
+    _versions: Versions
+
     def __init__(self, connection: sqlite3.Connection, schema: Schema) -> None:
         super().__init__(schema, Versions(connection.cursor()))
         self._connection = connection
@@ -76,6 +79,9 @@ class Snapshot(BaseSnapshot):
     def versions(self, table: str) -> TableVersions:
         is_unsupported = self.table_schema(table) is None and self._schema.definition(table)
         return NO_VERSIONS if is_unsupported else super().versions(table)
+
+    def last_written(self, table: str, key: list[Any]) -> int:
+        return self._versions.newest_row(table.removesuffix(COMPUTED), [tuple(key)])
 
     def tables(self) -> list[str]:
         return [table_schema.name for table_schema in self._schema.supported_tables()]

@@ -6,11 +6,12 @@ import sqlite3
 from collections.abc import Iterable
 from typing import Any
 
-from raftlog.apply.transactions.certify import Refused, check_unchanged_since
+from raftlog.apply.transactions.results import Refused
 from raftlog.apply.transactions.step_builder import StepBuilder
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import Addition, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
+from raftlog.backends.sqlite3.apply.certify import check_unchanged_since
 from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.optimistic.additions import Additions, parse_addition

@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, cast
 
-from raftlog.apply.transactions.certify import ApplyStatus
 from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import FAST_PATH, FORMAT, Inserts, Value, WriteSet, encode_write_set
 from raftlog.backends.sqlite3.apply.references import has_row
 from raftlog.backends.sqlite3.autocommit import has_large_values

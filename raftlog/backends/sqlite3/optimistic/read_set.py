@@ -13,8 +13,8 @@ from typing import Final
 
 from raftlog.apply.transactions.row_ids import Key, encode_set, is_encoded_set
 from raftlog.apply.transactions.table_schema import TableSchema, is_replicated
-from raftlog.apply.transactions.versions import MAX_VERSIONED_ROWS
 from raftlog.apply.transactions.write_set import Captured
+from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS
 from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.optimistic.lookups import Rows, StatementReads, find_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.altered import KeptTable
-from raftlog.apply.transactions.certify import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import Definition, is_replicated, quoted
 from raftlog.apply.transactions.write_set import Altered, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier

@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 
 from raftlog.apply.transactions import versions as versions_module
+from raftlog.backends.sqlite3.apply import versions as row_versions
 from raftlog.backends.sqlite3.apply.versions import Versions
 
 
@@ -18,7 +19,7 @@ def connection():
 
 
 def write(versions, index, name, ids):
-    versions.record_change(name, index, 0, all_rows=False)
+    versions.record_change(name, index, 0)
     versions.set_rows(name, set(ids), index)
 
 
@@ -36,7 +37,7 @@ def assert_answers(versions, written, source, *, prunes):
 @pytest.mark.parametrize("room", [0, 35, 1_000])
 def test_staged_versions_answer_as_those_written_at_once(connection, monkeypatch, room, prunes):
     monkeypatch.setattr(versions_module, "MAX_RECENT", room)
-    monkeypatch.setattr(versions_module, "GENERATION", 10 if prunes else 10_000)
+    monkeypatch.setattr(row_versions, "GENERATION", 10 if prunes else 10_000)
     source, versions, reader = random.Random(6), Versions(connection), Versions(connection)
     index, committed = 0, {}
     for batch in range(60):
@@ -59,7 +60,7 @@ def test_staged_versions_answer_as_those_written_at_once(connection, monkeypatch
 
 
 def test_pruning_bounds_each_table_separately_and_does_not_depend_on_batches(connection, monkeypatch):
-    monkeypatch.setattr(versions_module, "GENERATION", 200)
+    monkeypatch.setattr(row_versions, "GENERATION", 200)
     versions, states = Versions(connection), []
     for batch in (1, 7, 1_000):
         connection.execute("BEGIN")

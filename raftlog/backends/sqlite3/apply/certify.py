@@ -1,0 +1,66 @@
+"""Certification decides, identically on every node, whether a transaction is still valid at its position in the log.
+
+This is optimistic concurrency control, with two kinds of evidence. Versions record which entry last changed a table or
+row (versions.py). Hashes of the rows as the transaction saw them guard against a database that has diverged.
+
+Everything here runs in the connection's thread, inside its transaction.
+
+Rules: reads before writes, certification.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from raftlog.apply.transactions.results import ApplyStatus, Refused
+from raftlog.apply.transactions.write_set import KeyOrigin
+from raftlog.backends.sqlite3.apply.versions import Versions
+
+
+def check_unchanged_since(
+    versions: Versions,
+    base: int,
+    read_tables: Iterable[str],
+    rows: Iterable[tuple[str, tuple[Any, ...]]],
+    written: Iterable[str],
+) -> None:
+    """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
+    read_tables, by_table = list(read_tables), _by_table(rows)
+    changed = versions.may_have_changed({*read_tables, *by_table}, base)
+    reason = ""
+    conflicting: set[str] = set()
+    for name in filter(changed.__contains__, read_tables):
+        found = versions.table(name)
+        if max(found.changed, found.schema_changed) > base:
+            reason = reason or f"table {name}, which it read, changed after entry {base}"
+            conflicting.add(name)
+    for name in written if versions.positions().last_schema > base else ():
+        if versions.table(name).schema_changed > base:
+            reason = reason or f"the schema of table {name} changed after entry {base}"
+    for name, keys in by_table.items():
+        if name in changed and (newest := versions.newest_row(name, keys, base)) > base:
+            what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
+            reason = reason or f"{what} table {name} changed after entry {base}"
+            conflicting.add(name)
+    if reason:
+        refused = Refused(ApplyStatus.CONFLICT, reason)
+        refused.apply_result = refused.apply_result._replace(tables=tuple(sorted(conflicting)))
+        raise refused
+
+
+def check_keys_in_order(versions: Versions, origin: KeyOrigin, counter: Callable[[str], int]) -> None:
+    """Raise Refused if the keys may be duplicates, or lower than one that the table has (rule: keys in order)."""
+    found = versions.table(origin.table)
+    if found.schema_changed > origin.base:  # that restarts the sequence, which may give the same keys to others
+        raise Refused(ApplyStatus.CONFLICT, f"table {origin.table} was altered after key {origin.lowest} was allocated")
+    is_only_source = origin.term and found.key_term == origin.term and found.other_keys <= origin.base
+    if not is_only_source and origin.lowest <= counter(origin.table):
+        raise Refused(ApplyStatus.CONFLICT, f"table {origin.table} has passed key {origin.lowest} in the meantime")
+
+
+def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tuple[Any, ...]]]:
+    found: dict[str, list[tuple[Any, ...]]] = {}
+    for name, key in rows:
+        found.setdefault(name, []).append(key)
+    return found
