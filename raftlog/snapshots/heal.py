@@ -16,7 +16,7 @@ from pathlib import Path
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.exceptions import ApplyStopped, DatabaseReplaced, SnapshotError
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.server.ports import MaintenanceHooks, Outcome
+from raftlog.raft.server.ports import MaintenanceHooks, OnApplied
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.tally import DONE, FAILED, Tally
 from raftlog.utils import clock
@@ -114,11 +114,22 @@ class Healing(MaintenanceHooks):
     def has_snapshot(self) -> bool:
         return self._snapshot is not None
 
-    def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
+    def install(self, keys: list[bytes], on_installed: OnApplied) -> bool:
         """See ports.MaintenanceHooks."""
         snapshot, self._snapshot = self._snapshot, None
         if snapshot is None:
-            return 0, []
+            return False
+        try:
+            index = self._replace_database(snapshot)
+            if index:
+                on_installed(index, self._machine.outcomes(keys))
+        finally:
+            # Raft needs a snapshot until on_installed() has run. Woken any earlier, the pull thread would pull another.
+            snapshot.is_over.set()
+        return bool(index)
+
+    def _replace_database(self, snapshot: OfferedSnapshot) -> int:
+        """Return the database's new index, or 0 after a failure, which is then logged and recorded in `snapshot`."""
 
         def on_progress(done: int, total: int) -> None:
             snapshot.progress = (done, total)
@@ -137,9 +148,7 @@ class Healing(MaintenanceHooks):
             )
             snapshot.failure = str(error)
             self._tally.ended("install", FAILED, clock.monotonic() - began)
-            return 0, []
-        finally:
-            snapshot.is_over.set()
+            return 0
         self._generation += 1
         self._tally.ended("install", DONE, clock.monotonic() - began, size)
         logger.warning(
@@ -149,7 +158,7 @@ class Healing(MaintenanceHooks):
             header.total_rows,
             extra=log_fields("snapshot_installed", node=self._raft.node_id, index=header.index),
         )
-        return header.index, self._machine.outcomes(keys)
+        return header.index
 
 
 def refuse_lost(raft: Raft, last_applied: int) -> None:

@@ -62,6 +62,6 @@ def test_a_snapshot_does_not_count_as_installed_after_an_unexpected_error(tmp_pa
     healing = healing_with(_install=Mock(side_effect=MemoryError))
     snapshot = healing.offer(tmp_path)
     with pytest.raises(MemoryError):
-        healing.install([])
+        healing.install([], Mock())
     assert snapshot.is_over.is_set()
     assert snapshot.failure

@@ -119,6 +119,28 @@ def test_a_follower_that_was_away_beyond_the_kept_tail_gets_a_snapshot_and_then_
     assert len(cluster.machines[follower].installed) == 1
 
 
+def test_an_installed_snapshot_is_not_pulled_again_before_raft_knows_of_it(cluster):
+    follower = cluster.followers()[0]
+    machine = cluster.machines[follower]
+    asked_again = threading.Event()
+
+    def before(asker, peer, name, arguments):
+        if name == "snapshot_open" and machine.installed:
+            asked_again.set()
+
+    def slow_outcomes(keys):
+        asked_again.wait(0.5)
+        return []
+
+    cluster.before_request = before
+    machine.outcomes = slow_outcomes  # called between the installation and the report to Raft
+    lose_database(cluster, follower)
+    cluster.write(5)
+    wait_healed(cluster, follower)
+    cluster.wait(lambda: not cluster.pullers[follower].status(), "the pull has ended")
+    assert not asked_again.is_set()
+
+
 def test_a_chunk_is_never_so_large_that_the_rate_limit_makes_a_long_pause(cluster):
     """The first chunk arrives at full speed. After 30 seconds without progress, a leader gives up on a new member."""
     follower, sizes = cluster.followers()[0], []

@@ -16,13 +16,11 @@ from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, Nee
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log_base import NO_TRANSFER
 from raftlog.raft.server.consensus_state import ConsensusState
-from raftlog.raft.server.ports import MaintenanceHooks, Outcome, StateMachine
+from raftlog.raft.server.ports import MaintenanceHooks, OnApplied, Outcome, StateMachine
 
 CHECK_INTERVAL: Final = 1.0  # seconds between checks for other writers to the database
 BEHIND_INTERVAL: Final = 0.25  # the same while it catches up, because applications may be waiting for that
 MAX_APPLY_BYTES: Final = 1 << 20  # payload bytes of one batch, and so about the size of one database transaction
-
-OnApplied = Callable[[int, list[Outcome]], None]
 
 
 class StateMachineThread:
@@ -132,13 +130,15 @@ class StateMachineThread:
         self._set_status("installing a snapshot")
         with state.monitor:
             keys = list(state.proposals.waiters)
-        index, outcomes = self._maintenance.install(keys)
-        if index:
-            self._on_applied(index, outcomes)
-            state.applied(index, outcomes)
-            state.call_locked(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))
-        else:  # the database is unchanged, so the entries that are still in the log can be applied to it
+        if not self._maintenance.install(keys, self._on_installed):
+            # The database is unchanged, so the entries that are still in the log can be applied to it.
             state.call_locked(lambda raft, now: raft.machine_is_at(raft.last_applied))
+
+    def _on_installed(self, index: int, outcomes: list[Outcome]) -> None:
+        """Monitor: takes it."""
+        self._on_applied(index, outcomes)
+        self._state.applied(index, outcomes)
+        self._state.call_locked(lambda raft, now: setattr(raft, "transfer", NO_TRANSFER))
 
     def _wait_for_snapshot(self, needed: NeedsSnapshot) -> None:
         """Request a snapshot, because entry `needed.index` cannot be applied here. Monitor: takes it."""

@@ -121,6 +121,9 @@ class ApplyProgress:
         return None
 
 
+OnApplied = Callable[[int, list[Outcome]], None]
+
+
 class MaintenanceHooks:
     """Keeps a state machine in sync with its database, if any. Called by its thread, outside the monitor."""
 
@@ -142,13 +145,13 @@ class MaintenanceHooks:
         """Whether a snapshot is ready to install. Its entries are durable here or precede this node's log."""
         return False
 
-    def install(self, keys: list[bytes]) -> tuple[int, list[Outcome]]:
+    def install(self, keys: list[bytes], on_installed: OnApplied) -> bool:
         """Replace the database's contents with the snapshot's.
 
-        Returns the database's new index and the known outcomes of the proposals in `keys`, or (0, []) if the
-        installation failed, in which case the thread that pulled the snapshot has been informed.
+        Calls `on_installed` with the database's new index and the known outcomes of the proposals in `keys`. Returns
+        False instead if the installation failed, in which case the thread that pulled the snapshot has been informed.
         """
-        return 0, []
+        return False
 
 
 class PeerChannel(Protocol):

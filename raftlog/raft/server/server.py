@@ -36,7 +36,7 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyReq
 from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.log.interface import HardStateStore, LogStore
 from raftlog.raft.server import ports
-from raftlog.raft.server.apply import OnApplied, StateMachineThread
+from raftlog.raft.server.apply import StateMachineThread
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
 from raftlog.raft.server.event_fields import event_fields
@@ -70,7 +70,7 @@ class RaftServer:
         peers: list[str],
         rng: random.Random,
         on_event: Callable[[Event], None] = lambda event: None,
-        on_applied: OnApplied = lambda index, outcomes: None,
+        on_applied: ports.OnApplied = lambda index, outcomes: None,
     ) -> None:
         self.state = ConsensusState(
             raft,
