@@ -106,6 +106,14 @@ FOUND = {
         Step("code", "run('CREATE TABLE child (id integer REFERENCES parent (id))')"),  # refused: the parent has no key
         Step("code", "note(run('PRAGMA foreign_key_check'))"),
     ),
+    "a migration that failed before it had changed a table skipped the check of foreign keys": (
+        "sqlite3",
+        migrate(CREATE),
+        migrate(
+            "migrations.RunPython(lambda apps, editor: "
+            "apps.get_model('shop', 'Thing').objects.using(editor.connection.alias).create(mark=None))"
+        ),
+    ),
 }
 
 

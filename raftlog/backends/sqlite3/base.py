@@ -196,6 +196,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def check_constraints(self, table_names: Any = None) -> None:
         """A schema editor checks only the foreign keys that it may have broken, instead of reading every table."""
+        self.validate_no_broken_transaction()  # as the stock backend's query does, even if no table has to be checked
         if table_names is None and self.connection is not None:
             table_names = self._tables_that_may_violate_keys()
         super().check_constraints(table_names)
