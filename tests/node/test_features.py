@@ -56,7 +56,7 @@ def test_it_rises_once_to_the_lowest_version_among_the_members(leader):
     assert leader.check() == [2, 3, 3]
 
 
-OBSTACLES = {
+REASONS = {
     "an old voter": lambda leader: leader.hear("b", 1),
     "an old learner": lambda leader: leader.hear("c", 1),
     "a member that is down, and may return with older code": lambda leader: setattr(leader.peers["c"], "connected", 0),
@@ -68,7 +68,7 @@ OBSTACLES = {
 }
 
 
-@pytest.mark.parametrize("obstacle", OBSTACLES)
-def test_it_is_held_back_by(leader, obstacle):
-    OBSTACLES[obstacle](leader)
+@pytest.mark.parametrize("reason", REASONS)
+def test_it_is_held_back_by(leader, reason):
+    REASONS[reason](leader)
     assert leader.check() == []
