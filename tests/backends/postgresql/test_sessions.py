@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 import pytest
 from django.db import OperationalError, connections, transaction
 from django.db.backends.signals import connection_created
+from psycopg import ClientCursor
 from psycopg import sql as composition
 
 from raftlog.backends.postgresql.primary import gate
@@ -387,8 +388,8 @@ def test_psycopg_cancels_the_session_that_runs_the_query(cluster, follower, meth
 def ctrl_c():
     """Yield a function with which another thread interrupts this one while it waits for the server.
 
-    psycopg 3.3 cannot read the cancelled query's result if KeyboardInterrupt has ended the generator that runs the
-    query. It then leaves the connection unusable, with or without raftlog, so a signal at that moment is sent again.
+    A signal that arrives inside a generator, psycopg's or WatchedConnection's, is sent again. That case has a test of
+    its own, which is expected to fail.
     """
     main = threading.get_ident()
     interrupted = threading.Event()
@@ -417,6 +418,26 @@ def test_ctrl_c_cancels_the_query_and_leaves_the_connection_usable(cluster, foll
     follower.run("SET statement_timeout = '20s'")
     follower.run(before)
     with ctrl_c() as press, once_running(cluster, press), pytest.raises(KeyboardInterrupt):
+        follower.run(SLOW)
+    assert follower.run(WRITE) == 1
+
+
+@pytest.mark.xfail(
+    raises=OperationalError,
+    strict=True,
+    reason="with or without raftlog, psycopg 3.3 cannot read the result once the interrupt has ended its generator",
+)
+def test_ctrl_c_inside_psycopgs_generator_leaves_the_connection_usable(follower, monkeypatch):
+    send = ClientCursor._execute_send
+
+    def send_and_interrupt(cursor, query, **options):
+        send(cursor, query, **options)
+        if SLOW.encode() in query.query:
+            raise KeyboardInterrupt
+
+    follower.run("SET statement_timeout = '20s'")
+    monkeypatch.setattr(ClientCursor, "_execute_send", send_and_interrupt)
+    with pytest.raises(KeyboardInterrupt):
         follower.run(SLOW)
     assert follower.run(WRITE) == 1
 
