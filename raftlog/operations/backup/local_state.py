@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import warnings
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
@@ -46,9 +47,8 @@ def find_local_state(settings: Settings) -> list[str]:
     storages = _storage_locations()
     named = {
         path: where
-        for name in dir(django_settings)
-        if name.isupper() and name not in _CHECKED_OTHERWISE
-        for path, where in _paths_in(getattr(django_settings, name), name, name, MAX_DEPTH)
+        for name, value in _other_settings().items()
+        for path, where in _paths_in(value, name, name, MAX_DEPTH)
     }
     database = connections[settings.database]
     file = Path(database.settings_dict["NAME"]).absolute() if database.vendor == "sqlite" else None
@@ -68,6 +68,13 @@ def find_local_state(settings: Settings) -> list[str]:
         more = f" and {len(names) - MAX_SHOWN} more" * (len(names) > MAX_SHOWN)
         found.append(f"files beside the database in {file.parent}: {', '.join(names[:MAX_SHOWN])}{more}")
     return [*found, *_local_services(settings)]
+
+
+def _other_settings() -> dict[str, object]:
+    """Return the settings that no other function checks. Django warns of reading a deprecated one, even its default."""
+    names = [name for name in dir(django_settings) if name.isupper() and name not in _CHECKED_OTHERWISE]
+    with warnings.catch_warnings(action="ignore"):
+        return {name: getattr(django_settings, name) for name in names}
 
 
 def _paths_in(value: object, key: str, where: str, depth: int) -> Iterator[tuple[Path, str]]:
