@@ -173,7 +173,9 @@ def test_after_a_migration_only_a_command_brings_the_triggers_back(tmp_path):
 
 def test_the_journal_of_a_large_statement_is_a_file_even_if_the_project_prefers_memory(tmp_path):
     def temporary_files():
-        return {path for fd in Path("/proc/self/fd").iterdir() if "etilqs_" in (path := os.path.realpath(fd))}
+        """SQLite deletes such a file as soon as it is open or, in newer releases, creates it without a name."""
+        paths = map(os.path.realpath, Path("/proc/self/fd").iterdir())
+        return {path for path in paths if path.endswith(" (deleted)")}
 
     with closing(sqlite3.connect(tmp_path / "db.sqlite3", isolation_level=None)) as raw:
         raw.execute("PRAGMA temp_store = MEMORY")
