@@ -83,6 +83,7 @@ def test_every_exception_of_the_reference_can_be_imported_from_raftlog_exception
     page = (ROOT / "docs/reference/exceptions.md").read_text()
     names = re.findall(r"^::: raftlog\.(?:client\.)?exceptions\.(\w+)$", page, re.M)
     assert "UniqueConflict" in names
+    names.remove("RaftlogWarning")
     assert all(issubclass(getattr(raftlog.exceptions, name), raftlog.RaftlogError) for name in names)
 
 

@@ -278,3 +278,10 @@ class DatabaseReplaced(ApplyStopped):
     """The database was deleted, renamed, replaced or reverted while a process had it open.
 
     The node continues with the database it finds and reapplies the missing entries."""
+
+
+# Warnings
+
+
+class RaftlogWarning(RuntimeWarning):
+    """The category of every warning that raftlog issues, for use in a warnings filter."""

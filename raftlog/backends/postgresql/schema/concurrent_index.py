@@ -22,7 +22,7 @@ from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
 from raftlog.backends.postgresql.schema.computed import UNFINISHED_INDEX
 from raftlog.backends.postgresql.sql.statements import without_concurrently
 from raftlog.conf import load_settings
-from raftlog.exceptions import RaftlogError
+from raftlog.exceptions import RaftlogError, RaftlogWarning
 from raftlog.operations.ask import ask
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
@@ -131,7 +131,7 @@ class ConcurrentIndex:
 
     def warn(self, reason: str, node_id: str = "") -> None:
         where = f" on host {node_id}" if node_id else ""
-        warnings.warn(f"CONCURRENTLY is ignored{where}, because {reason}: {self._sql}", RuntimeWarning, stacklevel=2)
+        warnings.warn(f"CONCURRENTLY is ignored{where}, because {reason}: {self._sql}", RaftlogWarning, stacklevel=2)
 
 
 def _table_in(sql: str, words: Words) -> str:
