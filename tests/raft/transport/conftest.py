@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import datetime
 import ipaddress
-import json
+import multiprocessing
 import os
 import signal
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -23,26 +21,31 @@ from raftlog.raft.consensus.messages import RequestVote
 from raftlog.raft.server.ports import PeerChannel, PeerMessage
 from raftlog.raft.transport.handshake import Identity
 from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
+from tests.raft.transport import echo_node as echo_program
 
 SECRET = b"secret key of tests"
 WAIT = 10.0  # seconds: the longest wait for any expected event
 
 
+# Importing takes most of a node's start, so nodes are forked from a process that has done it. That process must not
+# import daphne.server, which creates the reactor.
+PROCESSES = multiprocessing.get_context("forkserver")
+PROCESSES.set_forkserver_preload([echo_program.__name__, "daphne.http_protocol", "daphne.ws_protocol"])
+
+
 class EchoNode:
-    """One process of echo_node.py."""
+    """One process of echo_node.py. Raises the TransportError that keeps it from listening."""
 
     def __init__(self, **options: Any) -> None:
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.raft.transport.echo_node", json.dumps(options)],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            cwd=Path(__file__).parents[3],
-        )
-        assert self.process.stdout is not None
-        line = self.process.stdout.readline()
-        assert line, f"the echo node ended with {self.process.wait()}"
-        self.port: int = json.loads(line)["port"]
+        self._pipe, other_end = PROCESSES.Pipe()
+        self.process = PROCESSES.Process(target=echo_program.main, args=(options, other_end), daemon=True)
+        with other_end:
+            self.process.start()
+        answer = self._pipe.recv()
+        if isinstance(answer, TransportError):
+            self.stop()
+            raise answer
+        self.port: int = answer
         self.unix_socket: str = options.get("unix_socket", "")
 
     def address(self, scheme: str = "ws") -> str:
@@ -55,22 +58,19 @@ class EchoNode:
         while any(") T " not in (thread / "stat").read_text() for thread in threads.iterdir()):
             time.sleep(0.001)
 
-    def stop(self) -> str:
-        """End the node. Returns the rest of its output."""
-        assert self.process.stdin is not None
-        assert self.process.stdout is not None
-        self.process.stdin.close()
-        rest = self.process.stdout.read()
-        self.process.wait(WAIT)
-        self.process.stdout.close()
-        return rest
+    def stop(self) -> int:
+        """End the node, unless it has ended already, and return its exit code."""
+        self._pipe.close()
+        self.process.join(WAIT)
+        assert self.process.exitcode is not None
+        return self.process.exitcode
 
 
 @pytest.fixture(scope="session")
 def echo_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EchoNode]:
     node = EchoNode(unix_socket=str(tmp_path_factory.mktemp("echo") / "node.sock"))
     yield node
-    assert node.stop() == "ended\n"
+    assert node.stop() == 0
 
 
 @pytest.fixture
@@ -83,8 +83,7 @@ def start_echo_node() -> Iterator[Callable[..., EchoNode]]:
 
     yield start
     for node in nodes:
-        if node.process.poll() is None:
-            node.stop()
+        node.stop()
 
 
 class Answers:

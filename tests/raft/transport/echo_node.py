@@ -1,21 +1,18 @@
 """A node process for tests: Daphne and the raft consumers over a service that echoes.
 
-    python -m tests.raft.transport.echo_node '{"node_id": "b", …}'
-
-Prints a line of JSON with its port once it listens; ends when its stdin does. It answers a RequestVote with a
-RequestVoteResponse that carries the same numbers, and an AppendEntries with the size of its payloads. It applies a
-proposal at once, and returns its body as the result.
+It answers a RequestVote with a RequestVoteResponse that carries the same numbers, and an AppendEntries with the size of
+its payloads. It applies a proposal at once, and returns its body as the result.
 """
 
 from __future__ import annotations
 
-import json
-import sys
+import contextlib
 import threading
 from collections.abc import Callable
+from multiprocessing.connection import Connection
 from typing import Any
 
-from raftlog.exceptions import NoLeader
+from raftlog.exceptions import NoLeader, TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
 from raftlog.raft.server.deferred import run
@@ -147,10 +144,17 @@ async def not_found(scope: dict[str, Any], receive: Any, send: Any) -> None:
         await send({"type": "websocket.send", "text": "fallback"})
 
 
-def main() -> None:
+def main(given: dict[str, Any], parent: Connection) -> None:
+    """Send the port to `parent`, or the error that keeps the node from listening. Ends when `parent` is closed."""
+    try:
+        serve(given, parent)
+    except TransportError as error:
+        parent.send(error)
+
+
+def serve(given: dict[str, Any], parent: Connection) -> None:
     from raftlog.raft.transport.daphne import DaphneServer  # installs the reactor
 
-    given = json.loads(sys.argv[1])
     service = EchoService(given.get("refuses", False))
     identity = Identity(
         given.get("node_id", "b"),
@@ -189,19 +193,15 @@ def main() -> None:
         "127.0.0.1",
         given.get("port", 0),
         tls=TlsFiles(*given["tls"]) if "tls" in given else None,
-        on_listening=lambda addresses: print(json.dumps({"port": addresses[0][1]}), flush=True),
+        on_listening=lambda addresses: parent.send(addresses[0][1]),
     )
 
-    def stop_with_stdin() -> None:
-        sys.stdin.read()
+    def stop_with_parent() -> None:
+        with contextlib.suppress(EOFError):
+            parent.recv()
         server.stop()
 
-    threading.Thread(target=stop_with_stdin, daemon=True).start()
+    threading.Thread(target=stop_with_parent, daemon=True).start()
     server.run()
     local.close()
     inbound.close()
-    print("ended", flush=True)
-
-
-if __name__ == "__main__":
-    main()

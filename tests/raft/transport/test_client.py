@@ -180,7 +180,7 @@ def test_proposals_without_an_outcome_go_over_the_next_connection(start_echo_nod
     client.request("release")
     assert {outcome.key for outcome in outcomes.wait(3)} == {proposal(sequence)[KEY] for sequence in (1, 2, 3)}
     assert all(outcome.status == APPLIED for outcome in outcomes.all)
-    assert again.process.poll() is None
+    assert again.process.is_alive()
     client.close()
 
 

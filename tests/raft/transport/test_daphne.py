@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import socket
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -18,35 +16,20 @@ from raftlog.raft.transport.local import remove_stale_socket
 from tests.raft.transport.conftest import SECRET, WAIT, EchoNode
 
 
-def failing(**options: Any) -> str:
-    """The error with which an echo node ends."""
-    with subprocess.Popen(
-        [sys.executable, "-m", "tests.raft.transport.echo_node", json.dumps(options)],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        cwd=Path(__file__).parents[3],
-    ) as process:
-        assert process.wait(WAIT) == 1
-        assert process.stdout is not None
-        assert process.stderr is not None
-        assert process.stdout.read() == ""
-        return process.stderr.read()
-
-
 def test_a_port_in_use_is_an_error() -> None:
     """run() raises and says which address."""
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        assert f"cannot listen on 127.0.0.1:{port}" in failing(port=port)
+        with pytest.raises(TransportError, match=f"cannot listen on 127.0.0.1:{port}"):
+            EchoNode(port=port)
 
 
 def test_a_file_in_the_way_of_the_socket_is_an_error(tmp_path: Path) -> None:
     """raftlog removes an old socket, but never another file."""
     path = tmp_path / "node.sock"
     path.write_text("precious")
-    assert "exists and is not a socket" in failing(unix_socket=str(path))
+    with pytest.raises(TransportError, match="exists and is not a socket"):
+        EchoNode(unix_socket=str(path))
     assert path.read_text() == "precious"
 
 
@@ -60,7 +43,7 @@ def test_the_socket_of_a_killed_node_is_replaced(start_echo_node: Callable[..., 
     node = start_echo_node(unix_socket=str(path))
     client = NodeClient(node.address("unix"), [SECRET], "c")
     client.status()
-    assert node.stop() == "ended\n"
+    assert node.stop() == 0
     client.close()
     assert not path.exists()
 
