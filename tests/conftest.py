@@ -1,7 +1,10 @@
 """What all tests share: their tiers, their order, repeatable examples, and failures that are printed at once."""
 
+import contextlib
 import gc
+import importlib
 import os
+from pathlib import Path
 
 import hypothesis
 import pytest
@@ -9,8 +12,10 @@ import pytest
 from raftlog.testing import pytest_plugin
 from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
+from tests.tiers import is_left_out
 
-pytest_plugins = ["tests.tiers"]
+pytest_plugins = ["tests.tiers", "tests.warning_policy"]
+pytest.register_assert_rewrite("tests.raft.consensus.chaos")  # so that a failed random history shows its values
 
 LONGEST = (
     "tests/operations/backup/test_killed.py",
@@ -24,13 +29,13 @@ LONGEST = (
     "tests/simulation/test_sql.py",
     "tests/snapshots/test_pull.py",
     "tests/torture/test_runs.py",
-    "tests/raft/transport/",
+    "tests/raft/coordinator/test_write_lock.py",
+    "tests/raft/transport/test_client.py",
+    "tests/testing/test_cluster.py",
 )
 
 
 def pytest_configure(config):
-    # Hundreds of processes are started: each would compile all modules again.
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
     os.environ["RAFTLOG_PROGRAM"] = "manage.py"  # tests follow messages word for word, and run `python -m django`
     hypothesis.settings.register_profile("raftlog", derandomize=not FIRST_SEED, database=None, deadline=None)
@@ -49,14 +54,30 @@ def pytest_collection_modifyitems(config, items):
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection():
+def pytest_collection(session):
     """Modules and tests stay until the end, so the garbage collector need not search them again and again."""
     gc.disable()
     try:
+        compile_own_share(session.config)
         return (yield)
     finally:
         gc.freeze()
         gc.enable()
+
+
+def compile_own_share(config):
+    """Import this worker's share of the test modules, so that the other workers find them compiled.
+
+    In a fresh clone, every worker would otherwise rewrite the assertions of every module, all at the same time.
+    """
+    if not hasattr(config, "workerinput") or config.args != config.getini("testpaths"):
+        return
+    worker, workers = int(config.workerinput["workerid"].removeprefix("gw")), config.workerinput["workercount"]
+    paths = [path for path in sorted(Path(__file__).parent.rglob("test_*.py")) if not is_left_out(path, config)]
+    for path in paths[worker::workers]:
+        # Collection imports the module again, and reports why that fails.
+        with contextlib.suppress(Exception, pytest.skip.Exception):
+            importlib.import_module(".".join(path.relative_to(config.rootpath).with_suffix("").parts))
 
 
 class FailuresAtOnce:

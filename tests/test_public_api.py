@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import raftlog
 
 ROOT = Path(__file__).parents[1]
@@ -13,6 +15,8 @@ ROOT = Path(__file__).parents[1]
 # Each line that mypy must reject ends in its error code.
 SAMPLE = """
 from typing import assert_type
+
+import pytest
 
 import raftlog
 from raftlog.contrib import leader, sequences
@@ -54,6 +58,7 @@ raftlog.exceptions.NoSuchError  # attr-defined
 """
 
 
+@pytest.mark.processes
 def test_mypy_reports_the_mistakes_in_a_project_and_nothing_else(tmp_path):
     source = SAMPLE + "".join(f"raftlog.{name}\n" for name in raftlog.__all__)
     (tmp_path / "shop.py").write_text(source)

@@ -2,9 +2,13 @@
 
 A test belongs to the second tier if it has a marker of SECOND_TIER, or "postgresql" in its path or its parameters. With
 `@pytest.mark.long("STAGE")` it belongs to that stage of `.ci/long`. All others are the first tier, and fail if they ask
-services.py for anything.
+services.py for anything. A parametrized test has only its first two variants in the first tier, and the rest are
+"exhaustive".
+
+PYTEST_DONT_REWRITE, because conftest.py imports this module before pytest loads it.
 """
 
+import re
 from collections import Counter
 from pathlib import Path
 
@@ -12,7 +16,9 @@ import pytest
 
 from tests import services
 
-SECOND_TIER = {"postgresql", "processes", "seeds", "system"}
+SECOND_TIER = {"exhaustive", "postgresql", "processes", "seeds", "system"}
+FIRST_TIER_VARIANTS = 2
+_MARKS_WHOLE_FILE = re.compile(rf"^pytestmark = .*pytest\.mark\.(long|{'|'.join(SECOND_TIER)})\b", re.MULTILINE)
 STAGES = (
     "benchmarks",
     "browser",
@@ -51,7 +57,32 @@ def chosen_tiers(config):
     return config.getoption("tier") or ["all" if names_files or config.option.markexpr else "1"]
 
 
+def is_left_out(path, config):
+    """Whether only the first tier runs, and the test module at `path` has no part in it. This saves its import."""
+    if chosen_tiers(config) != ["1"] or config.getoption("lf", False):
+        return False
+    return "postgresql" in str(path.relative_to(config.rootpath)) or bool(_MARKS_WHOLE_FILE.search(path.read_text()))
+
+
+def pytest_ignore_collect(collection_path, config):
+    if collection_path.match("test_*.py") and is_left_out(collection_path, config):
+        return True
+    return None  # other plugins decide
+
+
+def mark_later_variants(items):
+    seen = Counter()
+    for item in items:
+        if hasattr(item, "callspec") and tier_of(item) == "1":
+            test = item.nodeid.partition("[")[0]
+            seen[test] += 1
+            if seen[test] > FIRST_TIER_VARIANTS:
+                item.add_marker(pytest.mark.exhaustive)
+
+
+@pytest.hookimpl(tryfirst=True)  # before -k and -m, which would change the variants that are counted
 def pytest_collection_modifyitems(config, items):
+    mark_later_variants(items)
     tiers = chosen_tiers(config)
     failed = config.cache.get("cache/lastfailed", {}) if config.getoption("lf", False) else {}
     chosen, others = [], []

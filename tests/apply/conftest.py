@@ -1,7 +1,9 @@
 """A replicated database for each test: a SQLite file, or a schema in PostgreSQL."""
 
 import contextlib
+import functools
 import uuid
+from pathlib import Path
 
 import pytest
 from asgiref.sync import SyncToAsync
@@ -73,8 +75,22 @@ def migrated_sqlite(directory):
         yield
 
 
+@functools.cache
+def _file_with_tables(models: tuple) -> bytes:
+    """Making the tables takes longer than most tests, so they start from a copy."""
+    with default_database({"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}):
+        make_tables(*models)
+        with contextlib.closing(connection.connection) as raw:  # Django never closes a database in memory
+            return raw.serialize()
+
+
+@contextlib.contextmanager
 def sqlite_database(directory, models=()):
-    return before_any_entry(sqlite_file(directory), models)
+    """Like before_any_entry(), for a new file in `directory`."""
+    file = sqlite_file(directory)
+    Path(file["NAME"]).write_bytes(_file_with_tables(tuple(models)))
+    with log_replaced("default", InlineLog()), default_database(file):
+        yield
 
 
 def postgresql_database(models=()):

@@ -12,8 +12,14 @@ from raftlog.utils import loggers
 from raftlog.utils.log_fields import PREFIX, Fields, log_fields
 from tests.architecture.source import PACKAGE, ROOT, calls
 
+
+def may_log(path):
+    """Parsing all modules takes seconds, and most of them never log."""
+    return re.search(r"logger|logging|log_fields", path.read_text()) is not None
+
+
 REFERENCE = (ROOT / "docs/reference/logs.md").read_text()
-SOURCES = [path for path in sorted(PACKAGE.rglob("*.py")) if "testing" not in path.parts]
+SOURCES = [path for path in sorted(PACKAGE.rglob("*.py")) if "testing" not in path.parts and may_log(path)]
 # Attributes of events that have no field of their own. Only the message shows them.
 ONLY_IN_WORDS = {"last_log_term", "commit_index", "pre_vote", "last_index", "configuration", "expected", "found"}
 ONLY_IN_WORDS |= {"snapshot_index", "kept_log", "delay", "seconds"}

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
+import tempfile
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 from django.db import connections
@@ -31,6 +35,14 @@ CREATE TABLE worded (word text NOT NULL PRIMARY KEY, n integer);
 """
 
 
+class Template(NamedTuple):
+    """A Database after SCHEMA."""
+
+    file: bytes
+    replica: bytes
+    entries: list[tuple[int, bytes]]
+
+
 class Replica:
     """A second database that applies the entries of the log, as a node does that did not run the transactions."""
 
@@ -40,6 +52,11 @@ class Replica:
         self.applier = TransactionApplier(self.connection)
         self.applier.make_tables()
         self.entries: list[tuple[int, bytes]] = []
+
+    def restore(self, template: Template) -> None:
+        self.connection.deserialize(template.replica)
+        self.applier = TransactionApplier(self.connection)
+        self.entries[:] = template.entries
 
     def take(self, index, body, apply_result) -> None:
         assert self.applier.apply_and_commit(index, body) == apply_result
@@ -131,23 +148,43 @@ def no_pause_by_chance(monkeypatch):
     monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.IDLE_LIMIT", 600.0)
 
 
+@cache
+def database_with_schema() -> Template:
+    """Running SCHEMA takes longer than most tests, so they start from a copy of its result."""
+    with tempfile.TemporaryDirectory() as directory:
+        database = Database(Path(directory, "db.sqlite3"))
+        database.script(SCHEMA)
+        file = sqlite3.Connection.serialize(database.connection.connection)
+        template = Template(file, database.replica.connection.serialize(), database.replica.entries)
+        database.close()
+    return template
+
+
 @pytest.fixture
 def make_database(tmp_path, django_db_blocker):
     made = []
 
     def make(name="db.sqlite3", **options) -> Database:
+        is_plain_file = "memory" not in name and not options
+        if is_plain_file:
+            (tmp_path / name).write_bytes(template.file)
         database = Database(name if "memory" in name else tmp_path / name, **options)
         made.append(database)
-        database.script(SCHEMA)
+        if is_plain_file:
+            database.replica.restore(template)
+            database.connection.ensure_connection()
+        else:
+            database.script(SCHEMA)
         return database
 
     with django_db_blocker.unblock():
+        template = database_with_schema()
         yield make
         for database in made:
             database.close()
 
 
-@pytest.fixture(params=["file", "memory"])
+@pytest.fixture(params=["file", pytest.param("memory", marks=pytest.mark.exhaustive)])
 def database(request, make_database):
     return make_database("db.sqlite3" if request.param == "file" else ":memory:")
 

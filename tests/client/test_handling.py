@@ -13,6 +13,7 @@ from raftlog.client.effects import ATTEMPTS
 from raftlog.client.handling import TABLE, Retry, handling_of
 from raftlog.exceptions import PayloadTooLarge, RaftlogError
 from raftlog.exceptions.database import TransactionNotProposed
+from tests.architecture.source import statements
 
 ROOT = Path(raftlog.__file__).parent
 HANDLING = {name: handling for handling, names in TABLE.items() for name in names}
@@ -38,7 +39,7 @@ def in_views():
     classes = [
         (node.name, {ast.unparse(base).rpartition(".")[2] for base in node.bases}, file)
         for file in sorted(ROOT.rglob("*.py"))
-        for node in ast.walk(ast.parse(file.read_text()))
+        for node in statements(ast.parse(file.read_text()))
         if isinstance(node, ast.ClassDef) and not node.name.startswith("_")
     ]
     found = {"RaftlogError": ROOT / "exceptions.py", "OperationalError": None, "IntegrityError": None}

@@ -80,7 +80,6 @@ def test_a_request_whose_end_django_does_not_report_ends_with_its_thread(is_busy
     wait_until(lambda: not is_busy())
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_child_that_a_view_has_forked_does_not_keep_the_request_open(is_busy):
     read_end, write_end = os.pipe()
     response = begin_request()

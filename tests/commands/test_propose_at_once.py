@@ -3,7 +3,6 @@
 import asyncio
 import os
 import threading
-import warnings
 
 import pytest
 
@@ -146,9 +145,7 @@ def test_a_cancelled_proposal_is_left_in_doubt(nails):
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
 def test_a_forked_child_has_a_session_of_its_own(nails):
     assert propose._process.session is not None
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # the child uses nothing of the parent's threads
-        child = os.fork()
+    child = os.fork()
     if not child:
         os._exit(propose._process.session is not None)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0

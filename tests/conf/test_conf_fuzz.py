@@ -1,5 +1,6 @@
 """Any value of RAFTLOG gives settings, or problems that name their key."""
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -27,6 +28,7 @@ VALUES = st.one_of(
 @example({"ADDRESS": None, "BIND": None, "MEMBERS": {0: None}})
 @example({"MEMBERS": {"a": [], "b": []}})
 @example({"TLS_CA": "é" * 300})  # longer than a file's name may be
+@pytest.mark.exhaustive
 def test_any_settings_give_settings_or_named_problems(raw):
     problems = conf.find_problems(raw)
     for problem in problems:

@@ -92,7 +92,6 @@ def test_run_calls_main_again_after_the_lead_was_lost(standing):
         leader.run(lambda lease: 1 / 0, name="x")
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_lead(standing):
     assert leader.election("x").campaign()
     pid = os.fork()

@@ -383,6 +383,7 @@ QUICK = settings(
 
 
 @pytest.mark.parametrize("machine", [LocksModel, SemaphoresModel])
+@pytest.mark.exhaustive
 def test_locks_do_the_same_as_the_model_and_have_one_sure_holder(log, machine):
     with connection.cursor() as cursor:
         cursor.execute("PRAGMA synchronous = OFF")

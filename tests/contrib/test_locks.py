@@ -359,7 +359,6 @@ def test_a_cancelled_wait_leaves_the_queue(lock_node):
     wait_until(lambda: not waiting())
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
     read_end, write_end = os.pipe()
     with raftlog.lock("x", ttl=5) as lease:
@@ -380,7 +379,6 @@ def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
     assert said.endswith("(0, 0)")
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork.*:DeprecationWarning")
 def test_a_forked_child_does_not_hang_on_a_mutex_of_its_parent(lock_node):
     with raftlog.lock("x", ttl=5) as lease:
         with lease._guard:

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.lone_process import run_alone
 
 PAGE = Path(__file__).parents[2] / "docs/howto/contrib.md"
@@ -44,6 +46,7 @@ def examples(name):
     return "\n".join(found)
 
 
+@pytest.mark.processes
 def test_flags_and_counters_work_as_the_page_shows_them(tmp_path):
     shop = tmp_path / "shop"
     shop.mkdir()

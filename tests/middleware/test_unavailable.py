@@ -14,6 +14,7 @@ from django.urls import path
 from django.utils import translation
 from django.utils.translation import trans_real
 
+from raftlog.client.node_log import log_for
 from raftlog.commands.decorator import command
 from raftlog.exceptions import CommandNotSupported, NotProposed
 from tests.client.one_node import one_node, sqlite_settings
@@ -151,6 +152,7 @@ def test_a_write_without_a_node_gets_503_with_retry_after(node, client, path):
 def test_a_commit_without_a_node_gets_503(node, client, monkeypatch):
     monkeypatch.setitem(connections["default"].settings_dict, "ATOMIC_REQUESTS", True)
     assert client.post("/write/").status_code == 200  # reserves a block of keys
+    monkeypatch.setattr(log_for("default"), "timeout", 0.1)  # for which the commit waits for the node to restart
     node.unavailable = True
     assert client.post("/write/").status_code == 503
 

@@ -200,7 +200,6 @@ def test_only_a_node_without_peers_lets_reads_skip_it(make, settings):
     assert not proposer.is_alone()
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 def test_a_forked_child_waits_for_its_parent_to_let_go(make):
     proposer = make()
     propose(proposer)

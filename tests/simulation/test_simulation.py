@@ -58,6 +58,7 @@ def test_the_same_seed_gives_the_same_run_event_by_event():
 
 
 @pytest.mark.parametrize("name", ["acknowledged-before-sync", "directory-not-synced"])
+@pytest.mark.seeds
 def test_a_run_that_loses_much_is_the_same_again_too(name):
     """Several files have unsynced writes at a crash. Their losses must come in a fixed order, not in that of a set."""
     with mutated(name):
@@ -65,6 +66,7 @@ def test_a_run_that_loses_much_is_the_same_again_too(name):
     assert len(runs) == 1
 
 
+@pytest.mark.seeds
 def test_a_run_does_not_depend_on_the_order_of_sets():
     answers = {
         subprocess.run(

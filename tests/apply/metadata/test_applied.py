@@ -91,6 +91,7 @@ def before_each_statement(monkeypatch, callback):
 
 
 @pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+@pytest.mark.exhaustive
 def test_a_crash_before_any_statement_leaves_the_apply_metadata_of_a_whole_entry(
     vendor, tmp_path, monkeypatch, django_db_blocker
 ):

@@ -117,6 +117,7 @@ def assert_whole(cluster):
     st.sampled_from(TYPES),
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(), st.binary(), st.text(), NUMBERS),
 )
+@pytest.mark.exhaustive
 def test_a_value_is_what_sqlite_would_have_stored(declared, value):
     try:
         kept = stored_value(value, affinity(declared))

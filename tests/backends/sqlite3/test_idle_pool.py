@@ -198,7 +198,6 @@ def test_a_test_database_is_closed_for_good(make_database):
         closed.total_changes  # noqa: B018 (it asks SQLite)
 
 
-@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 def test_a_forked_child_opens_connections_of_its_own(host):
     host.connection.close()
     child = os.fork()

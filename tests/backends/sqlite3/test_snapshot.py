@@ -4,7 +4,6 @@ import os
 import signal
 import sqlite3
 import threading
-import warnings
 from types import SimpleNamespace
 
 import pytest
@@ -161,9 +160,7 @@ def test_a_process_killed_at_any_step_of_an_install_leaves_the_old_or_the_new_da
 
 def kill_in_child(snapshot, calls, directory):
     """Install in a process that kills itself after so many reports of progress. Returns (index, rows) then."""
-    with warnings.catch_warnings():  # of threads that other tests have left: Python 3.12 warns
-        warnings.simplefilter("ignore", DeprecationWarning)
-        child = os.fork()
+    child = os.fork()
     if child == 0:
         signal.alarm(120)  # ends a child that hangs
         progress = iter(range(1, calls + 1))

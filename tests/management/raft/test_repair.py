@@ -36,7 +36,9 @@ def settings(tmp_path):
     made = conf.load_settings(
         {"NODE_ID": "a", "MEMBERS": MEMBERS, "DATA_DIR": str(tmp_path / "raft"), "SECRET_KEYS": ["k" * 32]}
     )
-    storage = open_storage(made.data_dir, node_id="a", cluster=made.cluster, new_incarnation="1" * 32)
+    storage = open_storage(
+        made.data_dir, node_id="a", cluster=made.cluster, new_incarnation="1" * 32, segment_bytes=1 << 20
+    )
     storage.log.append(entries(1, 30))
     storage.log.sync()
     storage.close()

@@ -13,8 +13,8 @@ from tests.seeds import FIRST_SEED
 
 
 def seeds(first: int, count: int):
-    """This many seeds. The first tier tries a third of them."""
-    marks = [[pytest.mark.seeds] if n >= count / 3 else [] for n in range(count)]
+    """This many seeds. The first tier tries one of them."""
+    marks = [[pytest.mark.seeds] if n else [] for n in range(count)]
     return pytest.mark.parametrize("seed", [pytest.param(FIRST_SEED + first + n, marks=marks[n]) for n in range(count)])
 
 
@@ -53,6 +53,7 @@ def test_logs_that_are_compacted_keep_every_promise_and_recover(seed):
     assert all(raft.wanted_snapshot is None for raft in cluster.rafts.values())
 
 
+@pytest.mark.seeds
 def test_compacted_histories_contain_the_rare_events():
     clusters = []
     for seed in range(7, 21):
@@ -99,6 +100,7 @@ def test_disks_of_a_minority_that_went_back_lose_nothing_that_was_committed(seed
     assert not any(disk.hard_state.recovery_id for disk in cluster.disks.values())
 
 
+@pytest.mark.seeds
 def test_random_histories_contain_the_rare_events():
     """Commits, elections, truncations and confirmed reads happen. Else the tests above would prove little."""
     clusters = [run_chaos("a", "b", "c", seed=seed, steps=2500) for seed in range(12)]

@@ -56,6 +56,7 @@ def data_of(disk, path):
     return disk.inodes[disk.names[path]].seen
 
 
+@pytest.mark.exhaustive
 def test_flip_of_any_byte_is_refused_or_harmless(disk):
     """Flip one random bit in bytes all over each file."""
     whole = contents(copy_of(disk))
