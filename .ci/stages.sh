@@ -1,8 +1,9 @@
 # What .ci/run and .ci/long share. A stage is a function stage_NAME, with underscores for the name's hyphens.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
-export CI=true                 # a test that lacks a server or a program fails instead of being skipped
+export CI=true                 # a test that lacks a server or a program fails instead of being skipped, and so does any warning
 unset PYTHONDONTWRITEBYTECODE  # or each of hundreds of processes would compile all modules again
+venv=.ci/.venv                 # the stages' environment, on the oldest Python. README's command makes its own
 
 # Run every stage, also after one has failed, and print their times. Fails if any of them did.
 run_stages() {
@@ -31,21 +32,51 @@ readme_command() {
     sed -n "/<!-- $1-command -->/,/\`\`\`$/p" README.md | sed -n '/^```sh$/,/^```$/p' | sed '1d;$d' | grep .
 }
 
+# Run README's test command as written, in a fresh copy of the working tree. The argument is the program of `python3`.
+run_readme_tests() {
+    local command
+    command=$(readme_command test)
+    mkdir "$scratch/python" "$scratch/copy"
+    printf '#!/bin/sh\nexec %q "$@"\n' "$1" >"$scratch/python/python3" && chmod +x "$scratch/python/python3"
+    git ls-files -z --cached --others --exclude-standard |
+        tar --create --null --files-from - --ignore-failed-read | tar --extract --directory "$scratch/copy"
+    (cd "$scratch/copy" && PATH=$scratch/python:$PATH bash -euxo pipefail -c "python3 --version; $command")
+}
+
+# Print the program of each supported version of Python that this machine has, oldest first.
+find_pythons() {
+    local program describe='import ensurepip, sys; assert sys.version_info >= (3, 11); print(sys.version_info[1], sys.executable)'
+    for program in python3 $(compgen -c python3. | grep -xE 'python3\.[0-9]+') "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.*/bin/python3; do
+        "$program" -c "$describe" 2>/dev/null || true
+    done | sort --numeric-sort --stable --unique | cut -d ' ' -f 2-
+}
+
+# Set the array `pythons` to those programs, after installing Debian's if there is none.
+require_python() {
+    [ -n "$(find_pythons)" ] || apt_install python3 python3-venv >&2
+    mapfile -t pythons < <(find_pythons)
+    ((${#pythons[@]})) || { echo "This machine has no Python 3.11 or newer: install one" >&2; exit 1; }
+}
+
 apt_install() {
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
 }
 
 # Install the development environment, and those of these Debian packages that are missing (see tests/services.py).
 install() {
-    [ -x .venv/bin/uv ] || { python3 -m venv .venv && .venv/bin/pip install -q uv; }
-    .venv/bin/uv pip install -q -p .venv -e . --group dev
+    if [ ! -x $venv/bin/uv ]; then
+        require_python
+        "${pythons[0]}" -m venv $venv && $venv/bin/pip install -q uv
+    fi
+    $venv/bin/python --version
+    $venv/bin/uv pip install -q -p $venv -e . --group dev
     local missing
-    missing=$(.venv/bin/python -m tests.services "$@")
+    missing=$($venv/bin/python -m tests.services "$@")
     [ -z "$missing" ] || apt_install $missing
 }
 
 tests() {  # number of workers, arguments of pytest
-    "${VIRTUAL_ENV:-.venv}/bin/python" -m pytest -q --durations 5 --dist loadfile -n "$@"
+    "${VIRTUAL_ENV:-$venv}/bin/python" -m pytest -q --durations 5 --dist loadfile -n "$@"
 }
 
 as_owner() {  # PostgreSQL refuses to run as root
