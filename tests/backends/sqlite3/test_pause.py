@@ -198,7 +198,6 @@ def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cl
     """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""
     host = cluster.hosts[0]
     host.run("INSERT INTO worded VALUES ('a', 1), ('b', 2), ('c', 3)")
-    monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.INTERRUPT_AFTER", 0.0)
     raw, local = host.connection.connection, host.connection.local_transaction
     interrupted = pytest.raises(TransactionConflict, match="long statement")
     with Effects(), interrupted, transaction.atomic(host.name), local.lock:  # the lock keeps a pause from coming first
@@ -207,6 +206,8 @@ def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cl
             result = raw.cursor()
             result.run("SELECT word FROM worded", ())
             assert result.fetchone()
+            # Only now, because on a busy machine the earlier statements would be interrupted too.
+            monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.INTERRUPT_AFTER", 0.0)
             local.cursor.execute(COUNT % 10**12)
     with pytest.raises(TransactionConflict):
         result.fetchall()
