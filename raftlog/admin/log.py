@@ -15,9 +15,10 @@ from django.utils.translation import gettext_lazy as _
 
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.admin.permissions import visibility_for
-from raftlog.apply.failures import decode_failure, refusal_of
+from raftlog.apply.failures import message_of, refusal_of
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.commands import codec
+from raftlog.commands.failures import decode_failure
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
@@ -139,8 +140,10 @@ def end_of(entry: dict[str, Any], status: int, result: bytes, visible: Visibilit
         if status == FAILED:
             failure = decode_failure(result)
             name = type(failure).__name__
-            return {"status": label, "text": f"{name}: {failure}" if visible.arguments else name}
+            return {"status": label, "text": f"{name}: {message_of(failure)}" if visible.arguments else name}
         value = codec.decode(result) if "command" in entry and visible.arguments else None
+        if isinstance(value, codec.TypedResult):
+            value = value.value
         if SECRET.search(entry.get("command", "")):
             value = hide(value)
         return {"status": label, "text": "" if value is None else shorten(value)}

@@ -16,7 +16,7 @@ from raftlog.apply import features
 from raftlog.apply.applying import CommandCall
 from raftlog.apply.batch import BatchEffects, Entry, entries
 from raftlog.apply.connection import ApplyConnection
-from raftlog.apply.failures import describe_refusal, encode_failure
+from raftlog.apply.failures import describe_failure, describe_refusal
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.modes import Mode, RetryBatch
@@ -169,7 +169,7 @@ class Dispatcher:
     def _open_session(self, entry: Entry) -> Result:
         effects = self._effects
         if self._rejection is not None:
-            result = Result(FAILED, entry.index, encode_failure(self._rejection.error, ()))
+            result = Result(FAILED, entry.index, msgspec.msgpack.encode(describe_failure(self._rejection.error)))
             self._hold_until_confirmed(entry, result, self._rejection.cause)
             effects.extend_hash(entry, result, b"")
             return result

@@ -14,18 +14,15 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Iterable
 from typing import Final
 
 import msgspec
-from django.db import DatabaseError, DataError, IntegrityError, InterfaceError, transaction, utils
+from django.db import DataError, IntegrityError, transaction, utils
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog import exceptions
-from raftlog.conf import load_settings
-from raftlog.exceptions import ApplyStopped, CommandFailed, NotLeader, NotMigrated, NotProposed, SessionExpired
+from raftlog.exceptions import ApplyStopped, NotLeader, NotProposed, SessionExpired
 from raftlog.raft.server.ports import REFUSED, Outcome
-from raftlog.utils.program import migrate_command, reword
 
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
 IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the command continued after a failed statement
@@ -33,8 +30,6 @@ IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the command continued afte
 STOPPING: Final = (ApplyStopped, MemoryError, OSError)
 _BAD_PATH: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
 UNCERTAIN: Final = (RecursionError, ImportError, SystemExit, *_BAD_PATH)
-# Declaring one of these would turn a problem on this node into the command's result.
-NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceError)
 
 # SQLite reports these as OperationalError, although they depend only on the data and so are deterministic.
 SQLITE_DATA_ERRORS: Final = (
@@ -59,12 +54,7 @@ POSTGRESQL_DAMAGED: Final = ("XX001", "XX002")  # data_corrupted, index_corrupte
 _DETERMINISTIC: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError, "DataError": DataError}
 _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
-# Exceptions that commands declare, by the name under which they are recorded.
-# Only declare() adds to it, at import time. Any thread may read it without a lock.
-_declared: dict[str, type[Exception]] = {}
-
 _ADDRESS = re.compile(r"\b0x[0-9a-f]{6,}")
-_decoder = msgspec.msgpack.Decoder(tuple[str, str])
 
 
 class Blame(enum.Enum):
@@ -161,28 +151,22 @@ def describe_refusal(error: Exception) -> str:
 # Recorded failures
 
 
-def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exception], ...]:
-    """Register the exceptions that a command declares. Raises TypeError for any that can't be a command's result."""
-    declared = tuple(kinds)
-    for kind in declared:
-        if not isinstance(kind, type) or not issubclass(kind, Exception):
-            raise TypeError(f"{where}: raises=[…] must list subclasses of Exception, not {kind!r}")
-        is_database = issubclass(kind, DatabaseError) and not issubclass(kind, (IntegrityError, DataError))
-        if is_database or issubclass(kind, NOT_DECLARABLE) or kind is Exception:
-            raise TypeError(
-                f"{where}: {kind.__qualname__} cannot be declared, because it may occur on one node only. "
-                "Remove it from raises=[…]"
-            )
-        _declared[type_name(kind)] = kind
-    return declared
+class Failure(msgspec.Struct, array_like=True, frozen=True):
+    """The result of a command that has raised an exception. Only `name` must be the same on every node."""
+
+    name: str  # of the exception's class
+    text: str
+    traceback: str = ""
+    state: bytes = b""  # of a declared exception (commands/exception_state.py)
 
 
-def type_name(kind: type[BaseException]) -> str:
-    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+def read_failure(result: bytes) -> Failure:
+    """Decode a Failure. The reason for an outcome without a result has the same form, with only a name and a text."""
+    return _decoder.decode(result)
 
 
-def encode_failure(error: BaseException, declared: tuple[type[Exception], ...]) -> bytes:
-    """Encode (type name, message) identically on every node. A subclass of a declared exception takes its name."""
+def describe_failure(error: BaseException, declared: tuple[type[Exception], ...] = ()) -> Failure:
+    """Return the name and the text of a failure. A subclass of a declared exception takes its name."""
     kind = type(error)
     for base in kind.__mro__:
         if base in declared or base in (IntegrityError, DataError):
@@ -191,30 +175,26 @@ def encode_failure(error: BaseException, declared: tuple[type[Exception], ...]) 
         if base.__module__.partition(".")[0] in _DRIVERS and base.__name__ in _DETERMINISTIC:
             kind = _DETERMINISTIC[base.__name__]
             break
-    text = _ADDRESS.sub("0x…", str(error))
-    return msgspec.msgpack.encode((type_name(kind), text[:MAX_TEXT].encode(errors="replace").decode()))
+    return Failure(type_name(kind), storable(message_of(error)[:MAX_TEXT]))
 
 
-def decode_failure(result: bytes) -> Exception:
-    """The exception to raise at the caller for a recorded failure."""
-    name, text = _decoder.decode(result)
-    known: dict[str, type[Exception]] = {type_name(kind): kind for kind in (IntegrityError, DataError, NotMigrated)}
-    kind = _declared.get(name) or known.get(name)
-    if kind is None:
-        return CommandFailed(name.removeprefix("builtins."), text)
-    if kind is NotMigrated:  # the advice depends on the caller's settings, so it is not part of the result
-        return NotMigrated(reword(f"{text}; run `{migrate_command(load_settings().database)}`"))
-    return _make(kind, text)
+def type_name(kind: type[BaseException]) -> str:
+    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
 
 
-def _make(kind: type[Exception], text: str) -> Exception:
+def message_of(error: BaseException) -> str:
     try:
-        return kind(text)
-    except TypeError:  # its __init__ takes other arguments, so bypass it
-        error = kind.__new__(kind, text)
-        error.args = (text,)
-        return error
+        return str(error)
+    except Exception:  # noqa: BLE001  (the project's __str__() must not stop a node)
+        return "<exception str() failed>"
 
+
+def storable(text: str) -> str:
+    """Remove memory addresses, which differ between nodes, and characters that are not valid Unicode."""
+    return _ADDRESS.sub("0x…", text).encode(errors="replace").decode()
+
+
+_decoder = msgspec.msgpack.Decoder(Failure)
 
 # Outcomes without a result
 
@@ -226,7 +206,8 @@ def refusal_of(outcome: Outcome) -> tuple[str, str]:
     """Return the (name, message) of a REFUSED, NOT_PROPOSED or UNKNOWN outcome, or defaults if it has none."""
     if not outcome.result:
         return SESSION_EXPIRED if outcome.status == REFUSED else "", "no reason was given"
-    return _decoder.decode(outcome.result)
+    failure = read_failure(outcome.result)
+    return failure.name, failure.text
 
 
 def proposal_failure(outcome: Outcome) -> Exception:

@@ -6,46 +6,38 @@ the same arguments even if its own code has different defaults.
 
 from __future__ import annotations
 
-import datetime
 import difflib
 import inspect
-import types
+import sys
 import typing
-import uuid
 from collections.abc import Callable
-from decimal import Decimal
-from typing import Any, Final
+from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
+from raftlog.commands.codec import CannotEncode
+from raftlog.commands.values import ValueType
 from raftlog.exceptions import InvalidArguments
 
-CHECKED_TYPES: Final = (
-    int,
-    str,
-    bool,
-    float,
-    bytes,
-    list,
-    dict,
-    tuple,
-    type(None),
-    Decimal,
-    datetime.datetime,
-    datetime.date,
-    datetime.time,
-    datetime.timedelta,
-    uuid.UUID,
-)
-# Annotation -> types that are accepted in addition to its subclasses
-_ALSO: Final[dict[type, tuple[type, ...]]] = {float: (int,), Decimal: (int,), list: (tuple,), tuple: (list,)}
-# Annotation -> subclasses that are rejected
-_NOT: Final[dict[type, tuple[type, ...]]] = {
-    int: (bool,),
-    float: (bool,),
-    Decimal: (bool,),
-    datetime.date: (datetime.datetime,),
-}
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like inspect.signature(), which since Python 3.14 raises NameError if an annotation's name is not defined yet."""
+    if sys.version_info >= (3, 14):
+        from annotationlib import Format
+
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
+    return inspect.signature(function)
+
+
+def annotated_type(function: Callable[..., Any], what: str, annotation: Any, *, is_optional: bool = False) -> ValueType:
+    """Return the type of `what`, which is a parameter or the result. Raises TypeError if it is not supported."""
+    if annotation is inspect.Parameter.empty:
+        return ValueType()
+    try:
+        return ValueType(annotation, inspect.unwrap(function).__globals__, is_optional=is_optional)
+    except TypeError as error:
+        where = f"@command {function.__module__}.{function.__qualname__}"
+        raise TypeError(f"{where}: the annotation of {what} is not supported: {error}") from None
 
 
 class Arguments:
@@ -53,12 +45,14 @@ class Arguments:
 
     def __init__(self, function: Callable[..., Any]) -> None:
         self._function = function
-        parameters = list(inspect.signature(function).parameters.values())
+        parameters = list(signature_of(function).parameters.values())
         self._check_signature(parameters)
         self._parameters = {parameter.name: parameter for parameter in parameters[1:]}
         self.names = frozenset(self._parameters)
-        # Set by the first check(), because annotations may be forward references. Racing threads set the same value.
-        self._types: dict[str, tuple[type, ...]] | None = None
+        self._types = {
+            name: annotated_type(function, repr(name), parameter.annotation, is_optional=parameter.default is None)
+            for name, parameter in self._parameters.items()
+        }
 
     def _check_signature(self, parameters: list[inspect.Parameter]) -> None:
         where = f"@command {self._function.__module__}.{self._function.__qualname__}"
@@ -86,25 +80,34 @@ class Arguments:
         """Return `given` with defaults filled in. Raises InvalidArguments."""
         if not given.keys() <= self.names:
             self._refuse_unknown(command, given)
-        if self._types is None:
-            self._types = self._resolve()
         complete = {}
         for name, parameter in self._parameters.items():
             if name in given:
                 value = given[name]
-                expected = self._types.get(name)
-                if expected is not None and type(value) not in expected and not _fits(value, expected):
-                    wanted = " or ".join(_name(kind) for kind in expected)
-                    got = f"{_shorten(value)} ({type(value).__name__})"
-                    raise InvalidArguments(f"{command}: argument {name!r} must be {wanted}, not {got}")
             elif parameter.default is not parameter.empty:
                 value = parameter.default
             else:
                 raise InvalidArguments(f"{command}: argument {name!r} is missing; it takes {self._described()}")
-            complete[name] = value
+            try:
+                complete[name] = self._types[name].check(value)
+            except CannotEncode as error:
+                raise CannotEncode(f"{command}: argument {name!r}{error.path}", error.reason) from None
         return complete
 
-    def accepts(self, names: typing.AbstractSet[str]) -> bool:
+    def restore(self, plain: dict[str, Any]) -> dict[str, Any]:
+        """Convert the arguments of an entry to their annotated types. Raises like ValueType.restore()."""
+        return {name: self._types[name].restore(value) for name, value in plain.items()}
+
+    def mismatch(self, plain: dict[str, Any]) -> str:
+        """Return why the arguments of an entry were made for another signature, or "". It quotes no value."""
+        if not self._accepts(plain.keys()):
+            return f"does not take the arguments {sorted(plain)}"
+        for name, value in plain.items():
+            if not self._types[name].fits(value):
+                return f"has an annotation for {name!r} that the argument does not fit"
+        return ""
+
+    def _accepts(self, names: typing.AbstractSet[str]) -> bool:
         """Return whether the function can be called with these argument names."""
         if names == self.names:
             return True
@@ -121,50 +124,3 @@ class Arguments:
 
     def _described(self) -> str:
         return ", ".join(str(parameter) for parameter in self._parameters.values()) or "no arguments"
-
-    def _resolve(self) -> dict[str, tuple[type, ...]]:
-        resolved = {}
-        for name, parameter in self._parameters.items():
-            expected = _expected_types(self._evaluate(parameter.annotation))
-            if expected is not None:
-                resolved[name] = expected
-        return resolved
-
-    def _evaluate(self, annotation: Any) -> Any:
-        if not isinstance(annotation, str):
-            return annotation
-        holder = types.SimpleNamespace(__annotations__={"value": annotation})
-        try:
-            return typing.get_type_hints(holder, self._function.__globals__)["value"]
-        except NameError:  # imported only for type checkers, so not one of CHECKED_TYPES
-            return Any
-
-
-def _expected_types(annotation: Any) -> tuple[type, ...] | None:
-    """Return the types that an annotation allows, or None if it includes one that is not checked."""
-    if annotation is None:
-        return (type(None),)
-    origin = typing.get_origin(annotation)
-    if origin is typing.Union or origin is types.UnionType:
-        members = [_expected_types(member) for member in typing.get_args(annotation)]
-        return None if None in members else tuple(kind for member in members for kind in member or ())
-    if origin is typing.Annotated:
-        return _expected_types(typing.get_args(annotation)[0])
-    kind = origin if origin in (list, dict, tuple) else annotation
-    return (kind,) if kind in CHECKED_TYPES else None
-
-
-def _fits(value: Any, expected: tuple[type, ...]) -> bool:
-    for kind in expected:
-        if isinstance(value, (kind, *_ALSO.get(kind, ()))) and not isinstance(value, _NOT.get(kind, ())):
-            return True
-    return False
-
-
-def _name(kind: type) -> str:
-    return "None" if kind is type(None) else kind.__name__
-
-
-def _shorten(value: Any) -> str:
-    text = repr(value)
-    return text if len(text) <= 60 else f"{text[:57]}…"

@@ -1,8 +1,9 @@
 """Serializes arguments and results as msgpack, with extension types for the types that msgpack lacks.
 
 - Preserved: None, bool, int (-2**63 to 2**64-1), float, str, bytes, datetime, date, time, timedelta, Decimal, UUID.
-- Containers: list, and dict with keys of these types.
-- Converted: an aware datetime is decoded in UTC, a tuple as a list, and an Enum member as its value.
+  A datetime keeps its `ZoneInfo` or fixed offset.
+- Containers: list, tuple, and dict with keys of these types.
+- Converted: an Enum member is decoded as its value, and a dataclass as a dict. values.py restores them by annotation.
 
 Everything else is rejected, including sets, whose order differs between nodes. The functions are thread-safe. A
 DecodeError only says what is wrong; apply adds the remedy (runner.py).
@@ -10,6 +11,8 @@ DecodeError only says what is wrong; apply adds the remedy (runner.py).
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import datetime
 import enum
 import struct
@@ -17,6 +20,7 @@ import uuid
 from decimal import Decimal
 from hashlib import blake2b
 from typing import Any, Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 from msgspec.msgpack import Ext
@@ -37,6 +41,9 @@ EXT_TIMEDELTA: Final = 5
 EXT_DECIMAL: Final = 6
 EXT_UUID: Final = 7
 EXT_PAIRS: Final = 8  # a dict with keys for which msgpack has no type
+EXT_TUPLE: Final = 9
+EXT_DATETIME_ZONED: Final = 10  # in a time zone other than datetime.UTC
+EXT_TYPED_RESULT: Final = 11
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 _MICROSECOND: Final = datetime.timedelta(microseconds=1)
@@ -53,10 +60,23 @@ class CannotEncode(InvalidArguments):
         super().__init__(f"{path or 'the value'} {reason}")
 
 
+@dataclasses.dataclass(frozen=True)
+class TypedResult:
+    """A result that only the return annotation of its command can restore, such as an Enum member."""
+
+    command: str
+    version: int
+    value: Any
+
+
 def encode(value: Any) -> bytes:
     """Raises CannotEncode, naming the place in `value` and the type."""
+    return _encode(_encoder, value)
+
+
+def _encode(encoder: msgspec.msgpack.Encoder, value: Any) -> bytes:
     try:
-        return _encoder.encode(_pack(value))
+        return encoder.encode(_pack(value))
     except RecursionError as error:
         raise CannotEncode("", "is nested too deeply, or contains itself; pass a flat value") from error
     except UnicodeEncodeError as error:
@@ -73,7 +93,7 @@ def digest(value: Any) -> bytes:
 
     Raises CannotEncode.
     """
-    return blake2b(_sorting_encoder.encode(_pack(value)), digest_size=DIGEST_BYTES).digest()
+    return blake2b(_encode(_sorting_encoder, value), digest_size=DIGEST_BYTES).digest()
 
 
 class Keyed(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -122,6 +142,22 @@ def decode_command_entry(body: bytes | memoryview) -> CommandBody:
 # Encoding
 
 
+class _Nested:
+    """An extension whose data is a list. The encoder in use encodes it, so digest() also sorts the dicts inside."""
+
+    def __init__(self, code: int, items: list[Any]) -> None:
+        self.code = code
+        self.items = items
+
+
+def _new_encoder(**options: Any) -> msgspec.msgpack.Encoder:
+    def encode_nested(nested: _Nested) -> Ext:
+        return Ext(nested.code, encoder.encode(nested.items))
+
+    encoder = msgspec.msgpack.Encoder(enc_hook=encode_nested, **options)
+    return encoder
+
+
 def _pack(value: Any) -> Any:
     kind = type(value)
     if kind in _PLAIN:
@@ -130,8 +166,10 @@ def _pack(value: Any) -> Any:
         return _pack_int(value)
     if kind is dict:
         return _pack_dict(value)
-    if kind is list or kind is tuple:
+    if kind is list:
         return _pack_list(value)
+    if kind is tuple:
+        return _Nested(EXT_TUPLE, _pack_list(value))
     packer = _PACKERS.get(kind)
     return packer(value) if packer is not None else _pack_subclass(value)
 
@@ -146,19 +184,19 @@ def _shown_int(value: int) -> str:
     return f"an int of {value.bit_length()} bits" if value.bit_length() > 256 else str(value)
 
 
-def _pack_dict(value: dict[Any, Any]) -> dict[Any, Any] | Ext:
+def _pack_dict(value: dict[Any, Any]) -> dict[Any, Any] | _Nested:
     packed: list[tuple[Any, Any]] = []
     are_plain = True
     for key, item in value.items():
         try:
-            if type(key) is tuple:
-                raise CannotEncode("", "is a tuple as a key; join its parts into one str")
             packed_key = _pack(key)
+            if isinstance(packed_key, _Nested | list | dict):
+                raise CannotEncode("", f"is a {type(key).__name__} as a key; join its parts into one str")
             are_plain = are_plain and type(packed_key) is not Ext
             packed.append((packed_key, _pack(item)))
         except CannotEncode as error:
             raise CannotEncode(f"[{key!r}]{error.path}", error.reason) from None
-    return dict(packed) if are_plain else Ext(EXT_PAIRS, _encoder.encode(packed))
+    return dict(packed) if are_plain else _Nested(EXT_PAIRS, packed)
 
 
 def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
@@ -172,9 +210,22 @@ def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
 
 
 def _pack_datetime(value: datetime.datetime) -> Ext:
-    if value.utcoffset() is None:
-        return Ext(EXT_DATETIME_NAIVE, _iso(value.replace(tzinfo=None)))
-    return Ext(EXT_DATETIME_UTC, _INT64.pack((value - _EPOCH) // _MICROSECOND))
+    zone = value.tzinfo
+    if zone is None:
+        return Ext(EXT_DATETIME_NAIVE, _iso(value))
+    if zone is datetime.UTC:
+        return Ext(EXT_DATETIME_UTC, _INT64.pack((value - _EPOCH) // _MICROSECOND))
+    if isinstance(zone, datetime.timezone):
+        return Ext(EXT_DATETIME_ZONED, _iso(value))
+    if isinstance(zone, ZoneInfo) and zone.key:
+        return Ext(EXT_DATETIME_ZONED, b"%s %s" % (_iso(value), zone.key.encode()))
+    raise CannotEncode("", f"has the time zone {zone!r}; convert it to a ZoneInfo or a datetime.timezone")
+
+
+def _pack_time(value: datetime.time) -> Ext:
+    if not isinstance(value.tzinfo, datetime.timezone | None):
+        raise CannotEncode("", f"is a time in the zone {value.tzinfo}, which has no fixed offset; pass a datetime")
+    return Ext(EXT_TIME, _iso(value))
 
 
 def _iso(value: datetime.datetime | datetime.time) -> bytes:
@@ -186,10 +237,23 @@ def _pack_timedelta(value: datetime.timedelta) -> Ext:
     return Ext(EXT_TIMEDELTA, _TIMEDELTA.pack(value.days, value.seconds, value.microseconds))
 
 
+def fields_of(value: Any) -> dict[str, Any] | None:
+    """Return the fields of a dataclass or a msgspec.Struct by name, or None for any other value."""
+    if isinstance(value, msgspec.Struct):
+        return msgspec.structs.asdict(value)
+    if dataclasses.is_dataclass(type(value)):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    return None
+
+
 def _pack_subclass(value: Any) -> Any:
-    """Encode enum members (such as Django's choices) and subclasses (such as SafeString) as the underlying type."""
+    """Encode enum members, dataclasses and subclasses (such as SafeString) as the underlying type."""
     if isinstance(value, enum.Enum):
         return _pack(value.value)
+    if (fields := fields_of(value)) is not None:
+        return _pack_dict(fields)
+    if isinstance(value, str):
+        return str.__str__(value)  # str() returns a SafeString unchanged
     for base in _SUBCLASSED:
         if isinstance(value, base):
             return _pack(base(value))  # type: ignore[arg-type]
@@ -200,19 +264,20 @@ def _pack_subclass(value: Any) -> Any:
     elif isinstance(value, (set, frozenset)):
         reason += " (the order of a set differs between nodes); pass sorted(…)"
     else:
-        reason += "; pass str, numbers, list or dict"
+        reason += "; pass str, numbers, list, dict or a dataclass"
     raise CannotEncode("", reason)
 
 
 _PLAIN: Final = frozenset({type(None), bool, float, str, bytes})
-_SUBCLASSED: Final = (str, int, float, bytes, list, tuple, dict)
+_SUBCLASSED: Final = (int, float, bytes, list, tuple, dict)
 _PACKERS: Final[dict[type, Any]] = {
     datetime.datetime: _pack_datetime,
     datetime.date: lambda value: Ext(EXT_DATE, value.isoformat().encode()),
-    datetime.time: lambda value: Ext(EXT_TIME, _iso(value)),
+    datetime.time: _pack_time,
     datetime.timedelta: _pack_timedelta,
     Decimal: lambda value: Ext(EXT_DECIMAL, str(value).encode()),
     uuid.UUID: lambda value: Ext(EXT_UUID, value.bytes),
+    TypedResult: lambda typed: _Nested(EXT_TYPED_RESULT, [typed.command, typed.version, _pack(typed.value)]),
     bytearray: bytes,
     memoryview: bytes,
 }
@@ -245,6 +310,18 @@ def _unpack_datetime(data: memoryview) -> datetime.datetime:
     return _EPOCH + datetime.timedelta(microseconds=_INT64.unpack(data)[0])
 
 
+def _unpack_zoned(data: memoryview) -> datetime.datetime:
+    """If this host lacks the zone, or has other rules for it, the moment keeps the sender's offset instead."""
+    iso, _, key = bytes(data).partition(b" ")
+    with_offset: datetime.datetime = _from_iso(datetime.datetime, memoryview(iso))
+    if key:
+        with contextlib.suppress(ZoneInfoNotFoundError, OSError):
+            zoned = with_offset.replace(tzinfo=ZoneInfo(key.decode()))
+            if zoned.utcoffset() == with_offset.utcoffset():
+                return zoned
+    return with_offset
+
+
 _UNPACKERS: Final[dict[int, Any]] = {
     EXT_DATETIME_UTC: _unpack_datetime,
     EXT_DATETIME_NAIVE: lambda data: _from_iso(datetime.datetime, data),
@@ -254,6 +331,9 @@ _UNPACKERS: Final[dict[int, Any]] = {
     EXT_DECIMAL: lambda data: Decimal(_text(data)),
     EXT_UUID: lambda data: uuid.UUID(bytes=bytes(data)),
     EXT_PAIRS: lambda data: dict(decode(data)),
+    EXT_TUPLE: lambda data: tuple(decode(data)),
+    EXT_DATETIME_ZONED: _unpack_zoned,
+    EXT_TYPED_RESULT: lambda data: TypedResult(*decode(data)),
 }
 
 
@@ -267,7 +347,7 @@ def _unpack(code: int, data: memoryview) -> Any:
         raise msgspec.DecodeError(f"extension type {code} does not hold its value: {error}") from error
 
 
-_encoder = msgspec.msgpack.Encoder()
-_sorting_encoder = msgspec.msgpack.Encoder(order="deterministic")
+_encoder = _new_encoder()
+_sorting_encoder = _new_encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(ext_hook=_unpack)
 _command_decoder = msgspec.msgpack.Decoder(CommandBody, ext_hook=_unpack)

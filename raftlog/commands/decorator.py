@@ -28,15 +28,16 @@ class Command(CommandFunction, Generic[P, R]):
 
         Pass the function's arguments without the context. Blocks until a majority has stored the command, for at most
         `RAFTLOG["PROPOSAL_TIMEOUT"]` seconds, and then until this host has applied it. `IntegrityError`, `DataError`
-        and the exceptions listed in `@command(raises=...)` keep their type.
+        and the exceptions listed in `@command(raises=...)` keep their type, and the listed ones their attributes.
 
         Raises:
-            CommandFailed: The function raised any other exception. Its changes were rolled back.
+            CommandFailed: The function raised any other exception, whose traceback it shows. Its changes
+                were rolled back.
             NotMigrated: The function uses a missing table or column. Its changes were rolled back.
             NotProposed: The command never reached the log. It is safe to retry.
             OutcomeUnknown: The call timed out and the command may still commit. Pass `error.proposal_id` to
                 `raftlog.outcome()` to find out.
-            InvalidArguments: The arguments do not match the signature or cannot be encoded.
+            InvalidArguments: The arguments do not match the signature, or would not arrive as they were sent.
             InsideTransaction: Called inside `atomic()` or inside a command.
         """
         return cast("R", proposing.propose(self, self.arguments.by_name(args, kwargs)))
@@ -104,7 +105,8 @@ def command(
 def command(function: Function | None = None, /, **options: Any) -> Any:
     """Turn a function into a command. Use it as `@command` or with options, as in `@command(raises=[OutOfStock])`.
 
-    The function takes a `CommandContext` as its first argument and must be deterministic.
+    The function takes a `CommandContext` as its first argument and must be deterministic. Its arguments and its
+    result are restored by their annotations, which may name an `Enum` or a dataclass.
 
     Other Parameters:
         name (str): The name in the log, by default `"<app label>.<function>"`. Log entries refer to the function by
@@ -121,7 +123,8 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
 
     Raises:
         TypeError: The function is a coroutine or generator function, has no context parameter or takes `*args` or
-            `**kwargs`; an option is invalid; or another command has the same name and version.
+            `**kwargs`; an annotation is not supported; an option is invalid; or another command has the same name and
+            version.
     """
 
     def declare(function: Function) -> Command[..., Any]:

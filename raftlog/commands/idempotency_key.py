@@ -8,15 +8,11 @@ from contextvars import ContextVar
 from itertools import count
 from typing import Any, Final, NamedTuple
 
-from raftlog.apply import failures
 from raftlog.commands import codec
 from raftlog.commands.codec import Keyed
-from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments
+from raftlog.exceptions import InvalidArguments
 
 MAX_KEY_LENGTH: Final = 200  # characters, of a key and of a scope
-
-# Declared so that the caller of propose() receives this class rather than CommandFailed.
-failures.declare([IdempotencyKeyReused], "raftlog")
 
 
 class IdempotencyName(NamedTuple):

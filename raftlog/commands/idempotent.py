@@ -9,7 +9,6 @@ Modules with models are imported inside functions, so that this one can be impor
 from __future__ import annotations
 
 import functools
-import inspect
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -24,7 +23,10 @@ from raftlog.apply.introspection import is_inside_transaction
 from raftlog.client import effects, propose
 from raftlog.client.retry import retry_on_conflict
 from raftlog.commands import codec
+from raftlog.commands.arguments import signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.registry import MAX_RESULT_BYTES
+from raftlog.commands.values import ValueType
 from raftlog.exceptions import InsideTransaction, InvalidArguments, ProposalError
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 from raftlog.utils import clock
@@ -34,6 +36,7 @@ logger = logging.getLogger("raftlog.backends")
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
 
+_UNANNOTATED: Final = ValueType()
 _NOT_GIVEN: Final = object()  # the default of `request_fingerprint`, for which None is a valid value
 
 
@@ -42,8 +45,8 @@ class Request:
 
     Attributes:
         is_repeat: Whether the key was used before. If so, all changes in the block are rolled back.
-        result: Set it to any value that a command could take as an argument. After the block, it holds the result that
-            was recorded for the key.
+        result: Set it to any value that a command could take for a parameter without an annotation. After the block, it
+            holds the result that was recorded for the key.
     """
 
     def __init__(self, name: IdempotencyName, fingerprint: Any, alias: str) -> None:
@@ -77,12 +80,11 @@ class Request:
     def _close(self) -> None:
         """Record the result or roll back. Raises InvalidArguments if it cannot be recorded, and UniqueConflict."""
         from raftlog.commands import idempotency
-        from raftlog.commands.runner import MAX_RESULT_BYTES
 
         if self.is_repeat or self._is_discarded:
             transaction.set_rollback(True, using=self._alias)
             return
-        self._recorded = codec.encode(self.result)
+        self._recorded = codec.encode(_UNANNOTATED.check(self.result))
         if len(self._recorded) > MAX_RESULT_BYTES:
             raise InvalidArguments(
                 f"the result under the idempotency key {self.key!r} takes {len(self._recorded)} bytes, the limit is "
@@ -178,7 +180,7 @@ class idempotent:
                 "synchronous function, decorate that, and call it through sync_to_async()"
             )
 
-        signature = inspect.signature(function)
+        signature = signature_of(function)
 
         def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
             key = self._key(*args, **kwargs) if callable(self._key) else self._key

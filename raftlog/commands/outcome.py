@@ -11,7 +11,6 @@ from typing import Any, Final
 from asgiref.sync import sync_to_async
 from django.db import InterfaceError, OperationalError, connections
 
-from raftlog.apply.failures import decode_failure
 from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.client import propose
@@ -19,12 +18,12 @@ from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.client.rejections import conflict
-from raftlog.commands import codec
 from raftlog.commands.propose import value_of
+from raftlog.commands.registry import decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionOutcomeUnknown
 from raftlog.raft.consensus.entries import proposal_key
-from raftlog.raft.server.ports import FAILED, NOT_PROPOSED, Outcome
+from raftlog.raft.server.ports import NOT_PROPOSED, Outcome
 from raftlog.utils import clock, forks, staleness
 
 POLL_INTERVAL: Final = 0.05  # seconds between database queries
@@ -100,8 +99,6 @@ def _outcome(proposal_id: str) -> Any:
         if apply_result.kind is not ApplyStatus.APPLIED:
             raise conflict(apply_result)
         return None
-    if found.status == FAILED:
-        raise decode_failure(found.result)
     return value_of(found)
 
 
@@ -150,4 +147,4 @@ def _recorded(key: str, scope: str) -> Any:
     found = rows.values_list("result", flat=True).first()
     if found is None:
         raise OutcomeUnknown("this host has not yet applied anything with this key", f"with key {key!r}")
-    return codec.decode(bytes(found))
+    return decode_result(bytes(found))

@@ -11,14 +11,14 @@ from asgiref.sync import sync_to_async
 from django.db import connections
 
 from raftlog.apply.applying import is_applying
-from raftlog.apply.failures import decode_failure, proposal_failure, refusal_of
+from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.client import effects
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.commands import codec
+from raftlog.commands.failures import decode_failure
 from raftlog.commands.idempotency_key import IdempotencyName, next_key
-from raftlog.commands.registry import CommandFunction
+from raftlog.commands.registry import CommandFunction, decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.utils import forks
@@ -75,7 +75,7 @@ def refuse_inside_transaction(alias: str, name: str) -> None:
 def value_of(outcome: Outcome) -> Any:
     """Return the command's result, or raise its failure or the reason why there is no result."""
     if outcome.status == APPLIED:
-        return codec.decode(outcome.result)
+        return decode_result(outcome.result)
     if outcome.status == FAILED:
         raise decode_failure(outcome.result)
     if outcome.status == UNKNOWN:

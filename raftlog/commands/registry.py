@@ -8,16 +8,19 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, Final
 
+import msgspec
 from django.apps import apps
 from django.utils.module_loading import autodiscover_modules
 
-from raftlog.apply import failures
-from raftlog.commands import codec
-from raftlog.commands.arguments import Arguments
+from raftlog.commands import codec, failures
+from raftlog.commands.arguments import Arguments, annotated_type, signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.values import needs_annotation
 from raftlog.exceptions import PayloadTooLarge
+
+MAX_RESULT_BYTES: Final = 1 << 20  # not a setting, because it affects apply results
 
 Function = Callable[..., Any]
 
@@ -44,6 +47,7 @@ class CommandFunction:
         # Whether IdempotencyMiddleware derives a key for it from the request's key (see numbered_keys()).
         self.auto_idempotency_key = auto_idempotency_key
         self.arguments = Arguments(function)
+        self.result_type = annotated_type(function, "the result", signature_of(function).return_annotation)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
         self._name = name  # the only mutable field: if "", `name` fills it in, with the same value in any thread
         functools.update_wrapper(self, function, updated=())  # type: ignore[arg-type]
@@ -65,12 +69,8 @@ class CommandFunction:
         Raises InvalidArguments, PayloadTooLarge.
         """
         complete = self.arguments.check(self.name, arguments)
-        try:
-            keyed = key.asking("command", self.name, complete) if key is not None else None
-            body = codec.encode_command(self.name, self.version, complete, keyed)
-        except codec.CannotEncode as error:
-            path = error.path.removeprefix("[2]")
-            raise codec.CannotEncode(f"{self.name}: argument {path}".rstrip(), error.reason) from None
+        keyed = key.asking("command", self.name, complete) if key is not None else None
+        body = codec.encode_command(self.name, self.version, complete, keyed)
         limit = self.max_bytes or max_bytes
         if len(body) > limit:
             raise PayloadTooLarge(
@@ -78,6 +78,19 @@ class CommandFunction:
                 "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
             )
         return body
+
+    def encode_result(self, value: Any) -> bytes:
+        """Encode what the function has returned, for decode_result(). Raises TypeError, or ValueError if too large."""
+        try:
+            value = self.result_type.check(value)
+        except codec.CannotEncode as error:
+            raise TypeError(f"{self.name} returned a value that cannot be replicated: {error}") from None
+        encoded = codec.encode(value)
+        if needs_annotation(value, encoded):  # outcome() gets the result without being told the command
+            encoded = codec.encode(codec.TypedResult(self.name, self.version, value))
+        if len(encoded) > MAX_RESULT_BYTES:
+            raise ValueError(f"{self.name} returned {len(encoded)} bytes, the limit is {MAX_RESULT_BYTES}; return less")
+        return encoded
 
 
 class Registry:
@@ -126,6 +139,21 @@ class Registry:
 
 
 registry = Registry()
+
+
+def decode_result(encoded: bytes) -> Any:
+    """Return the result of a command that has committed. Raises TypeError if this process's code cannot restore it."""
+    result = codec.decode(encoded)
+    if not isinstance(result, codec.TypedResult):
+        return result
+    committed = f"the command {result.command!r} version {result.version} has committed, but"
+    command = registry.get(result.command, result.version)
+    if command is None:
+        raise TypeError(f"{committed} this process lacks the code that describes its result. Do not repeat the call")
+    try:
+        return command.result_type.restore(result.value)
+    except msgspec.ValidationError as error:
+        raise TypeError(f"{committed} its result does not fit {command!r}: {error}. Do not repeat the call") from error
 
 
 def autodiscover() -> None:

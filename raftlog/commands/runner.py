@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
-from typing import Final
 
 from django.db import IntegrityError, transaction
 from django.db.utils import Error as DjangoDatabaseError
@@ -12,7 +11,7 @@ from raftlog.apply.applying import applying
 from raftlog.apply.batch import Entry
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.dispatch import CommandRun
-from raftlog.apply.failures import Blame, blame, encode_failure, is_refusal, lacks_schema
+from raftlog.apply.failures import Blame, blame, is_refusal, lacks_schema
 from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.metadata.tables import IdempotencyKey, require_table
 from raftlog.apply.modes import Mode, RetryBatch
@@ -20,13 +19,12 @@ from raftlog.apply.transactions.results import Unexplained
 from raftlog.commands import codec, idempotency
 from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext
+from raftlog.commands.failures import encode_failure, report_failure
 from raftlog.commands.other_databases import other_databases_refused
 from raftlog.commands.registry import CommandFunction, Registry, registry
 from raftlog.exceptions import ApplyStopped, InvalidEntry, MalformedEntry, NotMigrated, UnknownEntry
 from raftlog.raft.consensus.entries import HEADER_BYTES
 from raftlog.raft.server.ports import APPLIED, FAILED
-
-MAX_RESULT_BYTES: Final = 1 << 20  # not a setting, because it affects apply results
 
 
 class Runner:
@@ -66,7 +64,7 @@ class Runner:
 
 
 def _malformed(entry: Entry, error: MalformedEntry) -> Result:
-    return Result(FAILED, entry.index, encode_failure(error, ()))
+    return Result(FAILED, entry.index, encode_failure(error))
 
 
 def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, CommandBody]:
@@ -77,7 +75,7 @@ def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, Com
         raise
     except InvalidEntry as error:
         raise UnknownEntry(f"entry {entry.index}: {error}, and restart the node") from error
-    name, version, arguments = body.name, body.version, body.arguments
+    name, version = body.name, body.version
     command = commands.get(name, version)
     if command is None:
         known = [v for n, v in commands.known() if n == name]
@@ -86,10 +84,10 @@ def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, Com
             f"entry {entry.index} is the command {name!r} version {version}, which this node does not know: {have}. "
             "Install the code that defines it and restart the node"
         )
-    if not command.arguments.accepts(arguments.keys()):
+    if mismatch := command.arguments.mismatch(body.arguments):
         raise UnknownEntry(
-            f"entry {entry.index}: {command!r} does not take the arguments {sorted(arguments)}. The process that "
-            "proposed it runs different code. Increase @command(version=…) with each change"
+            f"entry {entry.index}: {command!r} {mismatch}. The process that proposed it runs different code. Increase "
+            "@command(version=…) with each change"
         )
     return command, body
 
@@ -104,13 +102,8 @@ def run(alias: str, command: CommandFunction, context: CommandContext, body: Com
         if recorded is not None and not recorded.has_expired:
             return Result(APPLIED, recorded.at, recorded.result)
     with other_databases_refused(alias):
-        value = command.function(context, **body.arguments)
-    try:
-        encoded = codec.encode(value)
-    except codec.CannotEncode as error:
-        raise TypeError(f"{command.name} returned a value that cannot be replicated: {error}") from None
-    if len(encoded) > MAX_RESULT_BYTES:
-        raise ValueError(f"{command.name} returned {len(encoded)} bytes, the limit is {MAX_RESULT_BYTES}; return less")
+        value = command.function(context, **command.arguments.restore(body.arguments))
+    encoded = command.encode_result(value)
     if keyed is not None:
         idempotency.record_command(alias, keyed, recorded, context.index, context.log_time, encoded)
     return Result(APPLIED, context.index, encoded)
@@ -149,7 +142,7 @@ def judge(
     if failure is not None and lacks_schema(failure):  # the migration is a later entry, so apply cannot wait for it
         error = not_migrated(command, failure)
     cause = Unexplained("", None, text, is_refusal=True) if at_fault is Blame.UNCERTAIN else None
-    return Result(FAILED, entry.index, encode_failure(error, command.raises)), cause
+    return Result(FAILED, entry.index, report_failure(command, entry.index, error)), cause
 
 
 def not_migrated(command: CommandFunction, error: BaseException) -> NotMigrated:

@@ -101,13 +101,15 @@ class SessionExpired(ProposalError):
 class CommandFailed(RaftlogError):
     """The command raised an exception that it does not declare. Its changes were rolled back on every node.
 
-    `type_name` and `text` are the class name and message of the original exception."""
+    `type_name` and `text` are the class name and message of the original exception. `traceback` is its
+    formatted traceback from the command's function onwards, which is also shown as the cause of this exception."""
 
     __str__ = Exception.__str__  # the text is stored with the command's result, so it must be the same on all hosts
 
-    def __init__(self, type_name: str, text: str) -> None:
+    def __init__(self, type_name: str, text: str, traceback: str = "") -> None:
         self.type_name = type_name
         self.text = text
+        self.traceback = traceback
         super().__init__(f"{type_name}: {text}")
 
 

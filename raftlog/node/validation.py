@@ -25,8 +25,5 @@ def check_entry(payload: bytes, *, vendor: str, commands: Registry) -> None:
     elif header.kind == COMMAND:
         decoded = codec.decode_command_entry(body)
         command = commands.get(decoded.name, decoded.version)  # KnownCommands refuses one that a voter lacks
-        if command is not None and not command.arguments.accepts(decoded.arguments.keys()):
-            raise InvalidEntry(
-                f"{command!r} does not take the arguments {sorted(decoded.arguments)}. Increase @command(version=…) "
-                "with each change"
-            )
+        if command is not None and (mismatch := command.arguments.mismatch(decoded.arguments)):
+            raise InvalidEntry(f"{command!r} {mismatch}. Increase @command(version=…) with each change")

@@ -21,16 +21,16 @@ from django.db.utils import DatabaseError
 from raftlog.apply.applying import applying, is_applying
 from raftlog.apply.batch import Entry, after_commit
 from raftlog.apply.connection import INCOMPLETE_CHANGES
-from raftlog.apply.failures import Blame, blame, decode_failure, encode_failure
+from raftlog.apply.failures import Blame, blame
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import port_of
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
-from raftlog.commands import codec
 from raftlog.commands.context import CommandContext
-from raftlog.commands.registry import registry
+from raftlog.commands.failures import decode_failure, report_failure
+from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command
 from raftlog.commands.runner import run as run_command
 from raftlog.exceptions import NotProposed, OutcomeUnknown
@@ -207,25 +207,24 @@ class Inline:
         context = CommandContext(index=entry.index, term=TERM, log_time=entry.log_time, command=command.name)
         connection: Any = connections[self.alias]
         hooks_before = len(connection.run_on_commit)
-        value, error = None, None
+        arguments, value, error = body.arguments, None, None
         applying.command = context
         try:
             with transaction.atomic(using=self.alias):
+                arguments = command.arguments.restore(body.arguments)
                 status, _, result = run_command(self.alias, command, context, body)
-                value = codec.decode(result)
+                value = decode_result(result)
                 check_whole(self.alias)
         except Exception as raised:
             if blame(raised, command.raises, connection.Database.Error) is not Blame.COMMAND:
                 raise  # not an outcome of the command: a node would retry or stop
-            status, result = FAILED, encode_failure(raised, command.raises)
+            status, result = FAILED, report_failure(command, entry.index, raised)
             value, error = None, decode_failure(result)
             context.effects.clear()
         finally:
             applying.command = None
         proposal_id = format_proposal_id(payload[KEY])
-        self.entries.append(
-            Proposed(command.name, command.version, body.arguments, value, error, entry.index, proposal_id)
-        )
+        self.entries.append(Proposed(command.name, command.version, arguments, value, error, entry.index, proposal_id))
         self._run_callbacks(context, hooks_before)
         return Outcome(payload[KEY], status, entry.index, result)
 

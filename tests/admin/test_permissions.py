@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog.apply.failures import encode_failure
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import (
     FORMAT,
@@ -17,6 +16,7 @@ from raftlog.apply.transactions.write_set import (
     encode_write_set,
 )
 from raftlog.commands import codec
+from raftlog.commands.failures import encode_failure
 from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED

@@ -4,9 +4,9 @@ import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
 
-import msgspec
 from django.db import connection
 
+from raftlog.apply.failures import refusal_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.commands import codec
 from raftlog.commands.decorator import Command
@@ -93,7 +93,7 @@ def value_or_failure(outcome: Outcome):
     """The return value of a command that was applied. Otherwise ("failed" or "refused", the error's name, its text)."""
     if outcome.status == APPLIED:
         return codec.decode(outcome.result)
-    name, text = msgspec.msgpack.decode(outcome.result)
+    name, text = refusal_of(outcome)
     return {FAILED: "failed", REFUSED: "refused"}[outcome.status], name, text
 
 

@@ -4,9 +4,11 @@ import datetime
 import enum
 import uuid
 from decimal import Decimal
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
+from django.utils.safestring import mark_safe
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -24,6 +26,9 @@ scalars = st.one_of(
     st.binary(),
     st.datetimes(),
     st.datetimes(timezones=st.just(UTC)).map(lambda value: value.replace(fold=0)),
+    st.datetimes(
+        timezones=st.sampled_from([ZoneInfo("Europe/Berlin"), datetime.timezone(datetime.timedelta(hours=2))])
+    ),
     st.dates(),
     st.times(),
     st.timedeltas(),
@@ -32,7 +37,9 @@ scalars = st.one_of(
 )
 keys = st.one_of(st.text(), st.integers(codec.MIN_INT, codec.MAX_INT), st.binary(), st.uuids(), st.dates())
 values = st.recursive(
-    scalars, lambda inner: st.lists(inner, max_size=4) | st.dictionaries(keys, inner, max_size=4), max_leaves=12
+    scalars,
+    lambda inner: st.lists(inner, max_size=4) | st.tuples(inner, inner) | st.dictionaries(keys, inner, max_size=4),
+    max_leaves=12,
 )
 
 
@@ -72,14 +79,10 @@ class Text(str):
 @pytest.mark.parametrize(
     ("value", "comes_back"),
     [
-        ((1, (2, 3)), [1, [2, 3]]),
         (Colour.RED, "red"),
         (Text("safe"), "safe"),
+        (mark_safe("safe"), "safe"),
         (bytearray(b"x"), b"x"),
-        (
-            datetime.datetime(2024, 1, 1, 12, tzinfo=datetime.timezone(datetime.timedelta(hours=2))),
-            datetime.datetime(2024, 1, 1, 10, tzinfo=UTC),
-        ),
         (datetime.datetime(1901, 1, 1, tzinfo=UTC), datetime.datetime(1901, 1, 1, tzinfo=UTC)),
         ({uuid.UUID(int=1): Decimal("1.50")}, {uuid.UUID(int=1): Decimal("1.50")}),
     ],
@@ -87,6 +90,17 @@ class Text(str):
 )
 def test_these_types_come_back_as_another_type_with_the_same_value(value, comes_back):
     assert repr(codec.decode(codec.encode(value))) == repr(comes_back)
+
+
+@pytest.mark.parametrize("zone", [b"Europe/Nowhere_", b"America/Chicago"], ids=["unknown", "other rules"])
+def test_a_host_with_other_time_zone_data_gets_the_same_moment(zone):
+    sent = datetime.datetime(2024, 7, 1, 12, tzinfo=ZoneInfo("Europe/Brussels"))
+    arrived = codec.decode(codec.encode(sent).replace(b"Europe/Brussels", zone))
+    assert (arrived, arrived.isoformat()) == (sent, sent.isoformat())
+
+
+def test_a_digest_ignores_the_order_of_a_dict_inside_a_tuple():
+    assert codec.digest(({"a": 1, "b": 2},)) == codec.digest(({"b": 2, "a": 1},))
 
 
 def test_nan_comes_back_as_nan():
@@ -108,6 +122,7 @@ nested.append(nested)
         ({"a": [range(3)]}, r"^\['a'\]\[0\] is of type builtins.range, which cannot be replicated"),
         (Item(id=1), "models.Item, which cannot be replicated; pass its primary key"),
         (1j, "builtins.complex"),
+        (datetime.time(9, tzinfo=ZoneInfo("Europe/Berlin")), "has no fixed offset"),
         ({(1, 2): 3}, "is a tuple as a key"),
         (nested, "nested too deeply, or contains itself"),
         ("\ud800", "not valid Unicode"),

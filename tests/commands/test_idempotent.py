@@ -76,12 +76,12 @@ def test_a_repeat_finds_the_recorded_result_and_changes_nothing(hosts):
     entries = len(hosts.cluster.entries)
     again = add(hosts)
     assert (first.is_repeat, again.is_repeat) == (False, True)
-    assert first.result == again.result == ["made", "one"]
+    assert first.result == again.result == ("made", "one")
     hosts.on(1).catch_up()
     assert add(hosts).is_repeat
     assert len(hosts.cluster.entries) == entries
     assert hosts.names() == ["one"]
-    assert raftlog.outcome(key="k") == ["made", "one"]
+    assert raftlog.outcome(key="k") == ("made", "one")
     assert not add(hosts, scope="ann", name="two").is_repeat
 
 
@@ -103,7 +103,7 @@ def test_two_concurrent_transactions_with_one_key_run_once_and_give_one_result(h
         add(hosts)
         hosts.on(0)
     assert second.is_repeat
-    assert second.result == ["made", "one"]
+    assert second.result == ("made", "one")
     assert hosts.names() == ["one"]
 
 
@@ -113,7 +113,7 @@ def test_a_transaction_stays_committed_if_expired_keys_cannot_be_removed(hosts, 
 
     monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
     monkeypatch.setattr(idempotency, "expired", locked)
-    assert add(hosts).result == ["made", "one"]
+    assert add(hosts).result == ("made", "one")
     assert hosts.names() == ["one"]
 
 
@@ -156,7 +156,7 @@ def test_a_repeat_inside_an_open_transaction_keeps_the_outer_writes(hosts):
         things(hosts.here).create(name="outer")
         with raftlog.idempotent("k", request_fingerprint="one") as request:
             things(hosts.here).create(name="inner")
-    assert request.result == ["made", "one"]
+    assert request.result == ("made", "one")
     assert hosts.names() == ["one", "outer"]
 
 

@@ -4,9 +4,10 @@ import pytest
 from django.db import Error as DjangoDatabaseError
 from django.db import connection, transaction
 
-from raftlog.apply.failures import decode_failure, lacks_schema
+from raftlog.apply.failures import lacks_schema
 from raftlog.apply.state_machine import DatabaseStateMachine, Mode
 from raftlog.commands.decorator import Command
+from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import Registry
 from raftlog.exceptions import NotMigrated
 from raftlog.raft.server.ports import APPLIED, FAILED

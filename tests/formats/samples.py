@@ -7,6 +7,7 @@ import importlib
 import pkgutil
 import uuid
 import zlib
+import zoneinfo
 
 import msgspec
 from msgspec import inspect
@@ -169,7 +170,17 @@ def payloads():
         datetime.timedelta(1, 2, 3),
         {noon.date(): None},
     ]
-    values += [decimal.Decimal("1.50"), uuid.UUID(int=9), b"\xff", -1, 0.5, "é"]
+    values += [
+        decimal.Decimal("1.50"),
+        uuid.UUID(int=9),
+        b"\xff",
+        -1,
+        0.5,
+        "é",
+        (1, 2),
+        codec.TypedResult("shop.add", 2, "paid"),
+    ]
+    values += [noon.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]
     rows = [write_set.Inserts(0, [[1, "nail"]]), write_set.Updates(0, [1], [[2, b"old", "bolt"]])]
     return [
         kinds.NO_OP_PAYLOAD,

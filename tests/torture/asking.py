@@ -16,6 +16,8 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from raftlog.apply.failures import refusal_of
+from raftlog.commands import codec
 from raftlog.exceptions import (
     CommandFailed,
     NodeUnavailable,
@@ -187,9 +189,9 @@ class RawAsker:
         if outcome.status == ports.UNKNOWN:
             return Answer(records.UNANSWERED, None, 0, node, attempts)
         if outcome.status == ports.APPLIED:
-            output = msgspec.msgpack.decode(outcome.result)
+            output = codec.decode(outcome.result)
             return Answer(records.APPLIED, output, outcome.index, node, attempts)
-        name, text = msgspec.msgpack.decode(outcome.result)
+        name, text = refusal_of(outcome)
         end, problem = end_of_failure(action, name, text)
         if outcome.status == ports.REFUSED:
             end, problem = records.UNANSWERED, f"{action} was refused for its session: {name}: {text}"

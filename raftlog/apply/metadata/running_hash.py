@@ -20,6 +20,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.apply.failures import read_failure
 from raftlog.apply.transactions.results import decode_apply_result
 from raftlog.apply.transactions.write_set import HASH_BYTES
 from raftlog.raft.consensus.entries import WRITE_SET_KINDS
@@ -29,7 +30,6 @@ from raftlog.raft.server.ports import APPLIED
 REMEMBERED: Final = 16_384
 
 _encode = msgspec.msgpack.Encoder().encode
-_failure_decoder = msgspec.msgpack.Decoder(tuple[str, str])
 _differences_decoder = msgspec.msgpack.Decoder(list[tuple[str, bytes]])
 
 
@@ -38,7 +38,7 @@ def essence(kind: int, status: int, result: bytes) -> bytes:
     if status == APPLIED:
         return result
     if kind not in WRITE_SET_KINDS:
-        return _failure_decoder.decode(result)[0].encode()
+        return read_failure(result).name.encode()
     return bytes([decode_apply_result(result).kind])
 
 

@@ -131,12 +131,12 @@ def test_a_command_under_another_role_gets_an_auto_increment_key_and_keeps_its_r
 
 def test_a_local_role_ends_with_its_command(node):
     commands.run_sql.propose(sql="SET LOCAL ROLE pg_monitor")
-    assert commands.run_sql.propose(sql="SELECT current_setting('role')") == ["none"]
+    assert commands.run_sql.propose(sql="SELECT current_setting('role')") == ("none",)
 
 
 def test_a_command_may_change_the_schema(other):
     commands.run_sql.propose(sql="ALTER TABLE warehouse_shelf RENAME TO rack")
-    assert commands.run_sql.propose(sql="SELECT count(*) FROM rack") == [0]
+    assert commands.run_sql.propose(sql="SELECT count(*) FROM rack") == (0,)
 
 
 def test_equal_notifications_are_merged_only_within_a_command(other):

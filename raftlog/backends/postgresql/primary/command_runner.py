@@ -17,7 +17,7 @@ from psycopg.errors import SerializationFailure
 from raftlog.apply.applying import applying
 from raftlog.apply.batch import Entry, after_commit
 from raftlog.apply.connection import INCOMPLETE_CHANGES, refuse_close_in_commands
-from raftlog.apply.failures import Blame, blame, encode_failure, lacks_schema
+from raftlog.apply.failures import Blame, blame, lacks_schema
 from raftlog.apply.metadata.sessions import Result
 from raftlog.apply.transactions.write_set import CommandResult
 from raftlog.backends.postgresql.apply import queued_commands
@@ -28,6 +28,7 @@ from raftlog.client.retry import retry
 from raftlog.client.server_log import ServerLog
 from raftlog.commands import runner
 from raftlog.commands.context import CommandContext
+from raftlog.commands.failures import report_failure
 from raftlog.commands.registry import Registry, registry
 from raftlog.conf import Settings
 from raftlog.exceptions import ApplyStopped, NodeCannotApply, RaftlogError
@@ -146,7 +147,7 @@ def run_queued(connection: Any, entry: Entry, commands: Registry, *, locks_table
         commit(run_command)
     except BaseException as error:  # noqa: BLE001  (it is recorded, or raised again)
         failure = _failure(connection, command, entry, error)
-        commit(lambda: Result(FAILED, entry.index, encode_failure(failure, command.raises)))
+        commit(lambda: Result(FAILED, entry.index, report_failure(command, entry.index, failure)))
     else:
         after_commit(entry.index, hooks, [context], lambda: True)
 

@@ -1,0 +1,183 @@
+"""Encodes the arguments and attributes of a declared exception, and rebuilds the exception from them.
+
+Attributes have no annotations, so each value is stored with a tag that says what it is. Unlike pickle, this names no
+callable and imports no module: a class is only looked up among the loaded modules, and must be of the kind that its
+tag requires. The exception's own `__init__()` is bypassed, because its parameters may differ from its `args`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import sys
+from collections.abc import Callable
+from functools import reduce
+from typing import Any, Final
+
+from django.apps import apps
+from django.core.exceptions import ValidationError
+from django.db import models
+from django.utils.functional import Promise
+
+from raftlog.apply.failures import MAX_TEXT, message_of, storable
+from raftlog.commands import codec
+
+MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged it
+# Its messages may be lazy or have parameters, so they are stored in a form of their own.
+_PARTS_OF_VALIDATION_ERROR: Final = {"error_dict", "error_list", "message", "code", "params"}
+_COLLECTIONS: Final[dict[str, type]] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
+
+Tagged = list[Any]  # a tag, followed by the arguments of its function in _BUILDERS
+
+
+def encode_state(error: BaseException) -> bytes:
+    """Return what rebuild() needs. A value that cannot be encoded, or that no longer fits, is left out."""
+    attributes = _attributes_of(error)
+    if isinstance(error, ValidationError):
+        attributes = {name: value for name, value in attributes.items() if name not in _PARTS_OF_VALIDATION_ERROR}
+        arguments = [_try_to_encode(error, MAX_STATE_BYTES)]
+    else:
+        given = _builtin_base(type(error)).__reduce__(error)[1]  # unlike `args`, it has the file name of an OSError
+        arguments = [_try_to_encode(value, MAX_STATE_BYTES // len(given)) for value in given]
+    if None in arguments:
+        arguments = [_try_to_encode(storable(message_of(error)[:MAX_TEXT]), MAX_STATE_BYTES)]
+
+    room, kept = MAX_STATE_BYTES, {}
+    for name, value in attributes.items():
+        if (encoded := _try_to_encode(value, room)) is not None:
+            kept[name] = encoded
+            room -= len(encoded)
+    return codec.encode([_path_of(type(error)), arguments, kept])
+
+
+def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
+    """Return the exception that encode_state() was given, which is an instance of `declared`.
+
+    If this process's code lacks a class that is needed, the attribute is left out, and `text` replaces the arguments.
+    """
+    path, arguments, attributes = codec.decode(state)
+    try:
+        kind = declared if path == _path_of(declared) else _find_class(path, declared)
+        error = _new_exception(kind, [_build(codec.decode(each)) for each in arguments])
+    except (LookupError, TypeError, ValueError):
+        error = declared.__new__(declared)
+        error.args = (text,)
+    for name, encoded in attributes.items():
+        try:
+            object.__setattr__(error, name, _build(codec.decode(encoded)))
+        except (AttributeError, LookupError, TypeError, ValueError):
+            continue
+    return error
+
+
+def _new_exception(kind: Any, arguments: list[Any]) -> Exception:
+    base: Any = ValidationError if issubclass(kind, ValidationError) else _builtin_base(kind)
+    error: Exception = base.__new__(kind, *arguments)
+    base.__init__(error, *arguments)
+    return error
+
+
+def _builtin_base(kind: type[BaseException]) -> Any:
+    return next(base for base in kind.__mro__ if base.__module__ == "builtins")
+
+
+def _attributes_of(error: BaseException) -> dict[str, Any]:
+    slots = [name for base in type(error).__mro__ for name in vars(base).get("__slots__", ())]
+    return {name: getattr(error, name) for name in slots if hasattr(error, name)} | vars(error)
+
+
+# Encoding
+
+
+def _try_to_encode(value: Any, max_bytes: int) -> bytes | None:
+    try:
+        encoded = codec.encode(_tag(value))
+    except Exception:  # noqa: BLE001  (the project's objects may raise anything, which must not stop a node)
+        return None
+    return encoded if len(encoded) <= max_bytes else None
+
+
+def _tag(value: Any) -> Tagged:
+    if isinstance(value, enum.Enum):
+        return ["enum", _path_of(type(value)), value.value]
+    if isinstance(value, ValidationError):
+        return _tag_validation_error(value)
+    if isinstance(value, models.Model):
+        names = [field.attname for field in value._meta.concrete_fields if field.attname in vars(value)]
+        loaded = _only_supported({name: vars(value)[name] for name in names})
+        return ["model", value._meta.label, value._state.db, value._state.adding, _tag(loaded)]
+    if (fields := codec.fields_of(value)) is not None:
+        return ["dataclass", _path_of(type(value)), _tag(fields)]
+    if isinstance(value, dict):
+        return ["dict", [[_tag(key), _tag(item)] for key, item in value.items()]]
+    if isinstance(value, set | frozenset):
+        return ["collection", type(value).__name__, sorted(map(_tag, value), key=codec.encode)]
+    if isinstance(value, list | tuple):
+        return ["collection", "list" if isinstance(value, list) else "tuple", [_tag(item) for item in value]]
+    return ["plain", str(value) if isinstance(value, Promise) else value]
+
+
+def _only_supported(values: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if _try_to_encode(value, MAX_STATE_BYTES) is not None}
+
+
+def _tag_validation_error(error: ValidationError) -> Tagged:
+    if hasattr(error, "error_dict"):
+        return ["validation", _tag(error.error_dict), None, _tag(None)]
+    if not hasattr(error, "message"):
+        return ["validation", _tag(error.error_list), None, _tag(None)]
+    (text,) = error.messages
+    params = _only_supported(error.params) if isinstance(error.params, dict) else {}
+    # The text is complete, but Django will format it again if there are parameters.
+    return ["validation", _tag(text.replace("%", "%%") if params else text), error.code, _tag(params or None)]
+
+
+def _path_of(kind: type) -> str:
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+# Decoding
+
+
+def _build(tagged: Tagged) -> Any:
+    tag, *arguments = tagged
+    return _BUILDERS[tag](*arguments)
+
+
+def _find_class(path: str, base: type) -> Any:
+    """Raises LookupError unless a loaded module has a subclass of `base` at `path`."""
+    module, _, name = path.partition(":")
+    found: Any = reduce(lambda owner, part: getattr(owner, part, None), name.split("."), sys.modules.get(module))
+    if not (isinstance(found, type) and issubclass(found, base)):
+        raise LookupError(path)
+    return found
+
+
+def _build_dataclass(path: str, fields: Tagged) -> Any:
+    kind = _find_class(path, object)
+    if not dataclasses.is_dataclass(kind):
+        raise LookupError(path)
+    instance: object = object.__new__(kind)  # type: ignore[arg-type]
+    for name, value in _build(fields).items():
+        object.__setattr__(instance, name, value)
+    return instance
+
+
+def _build_model(label: str, alias: str | None, is_new: bool, fields: Tagged) -> models.Model:
+    """Fields that were left out are deferred, so Django reads them when they are used."""
+    model, values = apps.get_model(label), _build(fields)
+    names = [field.attname for field in model._meta.concrete_fields if field.attname in values]
+    instance: models.Model = model.from_db(alias, names, [values[name] for name in names])
+    instance._state.adding = is_new
+    return instance
+
+
+_BUILDERS: Final[dict[str, Callable[..., Any]]] = {
+    "plain": lambda value: value,
+    "collection": lambda name, items: _COLLECTIONS[name](map(_build, items)),
+    "dict": lambda pairs: {_build(key): _build(item) for key, item in pairs},
+    "enum": lambda path, value: _find_class(path, enum.Enum)(value),
+    "dataclass": _build_dataclass,
+    "model": _build_model,
+    "validation": lambda message, code, params: ValidationError(_build(message), code, _build(params)),
+}

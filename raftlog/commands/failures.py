@@ -1,0 +1,126 @@
+"""Carries a command's exception to its caller: a declared one with its attributes, any other with its traceback.
+
+The functions take no lock and may be called from any thread.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import traceback
+from collections.abc import Callable, Iterable
+from types import TracebackType
+from typing import Any, Final, Protocol
+
+import msgspec
+from django.db import DatabaseError, DataError, IntegrityError, InterfaceError
+from msgspec.structs import replace
+
+from raftlog.apply.failures import Failure, describe_failure, read_failure, storable, type_name
+from raftlog.commands.exception_state import encode_state, rebuild
+from raftlog.conf import load_settings
+from raftlog.exceptions import ApplyStopped, CommandFailed, IdempotencyKeyReused, NotMigrated
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.program import migrate_command, reword
+
+logger = logging.getLogger("raftlog.apply")
+
+# Declaring one of these would turn a problem on this node into the command's result.
+NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceError)
+MAX_TRACEBACK: Final = 8_000  # characters that are kept from the end of a traceback
+
+# These keep their type without being declared.
+_KEPT: Final[dict[str, type[Exception]]] = {
+    type_name(kind): kind for kind in (IntegrityError, DataError, IdempotencyKeyReused, NotMigrated)
+}
+# Exceptions that commands declare, by the name under which they are recorded.
+# Only declare() adds to it, at import time. Any thread may read it without a lock.
+_declared: dict[str, type[Exception]] = {}
+
+
+class FailedCommand(Protocol):
+    """What a failure needs from its CommandFunction."""
+
+    function: Callable[..., Any]
+    raises: tuple[type[Exception], ...]
+
+    @property
+    def name(self) -> str: ...
+
+
+class CommandTraceback(Exception):
+    """The `__cause__` of a command's failure, so that the caller's traceback includes that of the function."""
+
+
+def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exception], ...]:
+    """Register the exceptions that a command declares. Raises TypeError for any that can't be a command's result."""
+    declared = tuple(kinds)
+    for kind in declared:
+        if not isinstance(kind, type) or not issubclass(kind, Exception):
+            raise TypeError(f"{where}: raises=[…] must list subclasses of Exception, not {kind!r}")
+        is_database = issubclass(kind, DatabaseError) and not issubclass(kind, (IntegrityError, DataError))
+        if is_database or issubclass(kind, NOT_DECLARABLE) or kind is Exception:
+            raise TypeError(
+                f"{where}: {kind.__qualname__} cannot be declared, because it may occur on one node only. "
+                "Remove it from raises=[…]"
+            )
+        _declared[type_name(kind)] = kind
+    return declared
+
+
+def report_failure(command: FailedCommand, index: int, error: BaseException) -> bytes:
+    """Return the result of the command at `index`, which has raised `error`. An unexpected error is also logged."""
+    if isinstance(error, command.raises):
+        return encode_failure(error, command.raises)
+    failure = describe_failure(error, command.raises)
+    frames = _frames_from(command.function, error.__traceback__)
+    if frames is not None:
+        text = "".join(traceback.format_exception(type(error), error, frames))
+        failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
+    if failure.name not in _KEPT:
+        # The exception's message is left out, because it may quote an argument or a row (rule: secrets).
+        logger.error(
+            "the command %r of entry %d raised %s and was rolled back. Fix it, or list the exception in raises=[…]\n%s",
+            command.name,
+            index,
+            failure.name,
+            "".join(traceback.format_tb(frames)).rstrip(),
+            extra=log_fields("command_failed", index=index, about=command.name, reason=failure.name),
+        )
+    return msgspec.msgpack.encode(failure)
+
+
+def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> TracebackType | None:
+    """Skip raftlog's own frames, which depend on how the node has batched the entry. None: `function` did not raise."""
+    codes = {getattr(each, "__code__", None) for each in (function, inspect.unwrap(function))}
+    while frames is not None and frames.tb_frame.f_code not in codes:
+        frames = frames.tb_next
+    return frames
+
+
+def encode_failure(error: BaseException, declared: tuple[type[Exception], ...] = ()) -> bytes:
+    """Return the result for `error`, without a traceback."""
+    failure = describe_failure(error, declared)
+    if isinstance(error, declared):
+        failure = replace(failure, state=encode_state(error))
+    return msgspec.msgpack.encode(failure)
+
+
+def decode_failure(result: bytes) -> Exception:
+    """Return the exception to raise at the caller for a recorded failure."""
+    failure = read_failure(result)
+    error = _exception_for(failure)
+    if failure.traceback:
+        error.__cause__ = CommandTraceback(f"the command's function raised it here:\n{failure.traceback.rstrip()}")
+    return error
+
+
+def _exception_for(failure: Failure) -> Exception:
+    if failure.state and failure.name in _declared:
+        return rebuild(_declared[failure.name], failure.state, failure.text)
+    kind = _KEPT.get(failure.name)
+    if kind is None:
+        return CommandFailed(failure.name, failure.text, failure.traceback)
+    if kind is NotMigrated:  # the advice depends on the caller's settings, so it is not part of the result
+        return NotMigrated(reword(f"{failure.text}; run `{migrate_command(load_settings().database)}`"))
+    return kind(failure.text)

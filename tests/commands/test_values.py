@@ -1,0 +1,262 @@
+"""Arguments and results arrive as they were sent, or are refused before anything changes."""
+
+from __future__ import annotations
+
+import datetime
+import enum
+import re
+import sys
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any, Literal, NamedTuple, TypedDict
+from zoneinfo import ZoneInfo
+
+import pytest
+from django.db import models
+from django.http import QueryDict
+
+import raftlog
+from raftlog import command
+from raftlog.commands import codec
+from raftlog.commands.decorator import Command
+from raftlog.commands.registry import decode_result, registry
+from raftlog.commands.values import MAX_DEPTH
+from raftlog.exceptions import CommandFailed, InvalidArguments
+from tests.apply.warehouse.models import Item
+
+
+class Kind(enum.Enum):
+    CHARGE = 1
+    REFUND = 2
+
+
+class Status(models.TextChoices):
+    PAID = "paid"
+
+
+@dataclass(frozen=True)
+class Line:
+    kind: Kind
+    amount: Decimal
+    parts: list[Line] = field(default_factory=list)
+
+
+@dataclass(frozen=True)
+class GiftLine(Line):
+    message: str = ""
+
+
+@dataclass
+class Doubled:
+    amount: int
+
+    def __post_init__(self):
+        self.amount *= 2
+
+
+@dataclass
+class Offer:
+    IS_OPEN = True
+    name: str
+
+    def __post_init__(self):
+        if not self.IS_OPEN:
+            raise ValueError("the offer has ended")
+
+
+@dataclass
+class WithItem:
+    item: Item
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+class Address(TypedDict):
+    street: str
+    city: str
+
+
+LINE = Line(Kind.REFUND, Decimal("1.50"), [Line(Kind.CHARGE, Decimal(2))])
+SECOND_HALF_PAST_TWO = datetime.datetime(2024, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+def echo_of(annotation):
+    """A command that takes and returns a value with this annotation, and the list of what it has received."""
+    received = []
+
+    def echo(ctx, value):
+        received.append(value)
+        return value
+
+    echo.__annotations__ = {"value": annotation, "return": annotation}
+    return Command(echo, name="values.echo"), received
+
+
+@pytest.fixture
+def register():
+    added = []
+
+    def add(made):
+        registry.add(made)
+        added.append(made)
+        return made
+
+    yield add
+    for made in added:
+        registry.remove(made)
+
+
+ARRIVING = [
+    (Kind, Kind.REFUND),
+    ("Kind | None", Kind.REFUND),
+    (Status, Status.PAID),
+    (dict[Kind, list[Status]], {Kind.CHARGE: [Status.PAID]}),
+    (Line, LINE),
+    (tuple[Kind, Point], (Kind.CHARGE, Point(1, 2))),
+    (Address, {"city": "Ulm", "street": "Main"}),
+    (Literal["a", "b"], "b"),
+    (datetime.datetime, SECOND_HALF_PAST_TWO),
+    (float, float("nan")),
+    (Any, {"pair": (1, [2.0, Decimal("2.00")]), "at": SECOND_HALF_PAST_TWO}),
+]
+
+
+def test_a_value_reaches_the_function_and_its_caller_as_it_was_sent(node, register):
+    for annotation, value in ARRIVING:
+        echo, received = echo_of(annotation)
+        returned = register(echo).propose(value)
+        assert repr(received) == repr([value])
+        assert repr(returned) == repr(value)
+        registry.remove(echo)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "sent", "arrives"),
+    [(float, 1, 1.0), (Decimal, 3, Decimal(3)), (list[int], (1, 2), [1, 2]), (Status, "paid", Status.PAID)],
+)
+def test_an_equal_value_of_a_related_type_arrives_as_the_annotated_type(annotation, sent, arrives):
+    echo, _ = echo_of(annotation)
+    plain = codec.decode_command(echo.encode({"value": sent}, 1 << 20)).arguments
+    assert repr(echo.arguments.restore(plain)) == repr({"value": arrives})
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "says"),
+    [
+        (Any, Kind.REFUND, "is <Kind.REFUND: 2> (Kind), but would arrive as 2 (int); annotate it with Kind"),
+        (int, Kind.REFUND, "annotate it with Kind"),
+        (dict[str, Any], {"status": Status.PAID}, "'value'['status'] is Status.PAID"),
+        (Kind, 2, "is 2 (int), but would arrive as <Kind.REFUND: 2>"),
+        (list, [LINE], "annotate it with Line"),
+        (Line, GiftLine(Kind.CHARGE, Decimal(1), message="Hi"), "annotate it with GiftLine"),
+        (Line, Line(Kind.CHARGE, 0.5), "'value'.amount is 0.5 (float), but would arrive as Decimal"),
+        (Doubled, Doubled(1), "'value'.amount is 2 (int), but would arrive as 4"),
+        (Address, {"street": "Main", "city": "Ulm", "floor": 3}, "but would arrive as"),
+        (tuple, Point(1, 2), "annotate it with Point"),
+        (float, 2**53 + 1, "is 9007199254740993 (int), but would arrive as 9007199254740992.0"),
+        (Decimal, "1.5", "but would arrive as Decimal"),
+        (datetime.date, "2024-01-01", "Expected `date`, got `str`"),
+        (dict, QueryDict("tag=a&tag=b"), "but would arrive as"),
+    ],
+)
+def test_a_value_that_would_change_is_refused_as_an_argument_and_as_a_result(annotation, value, says):
+    echo, _ = echo_of(annotation)
+    with pytest.raises(InvalidArguments, match=re.escape(says)):
+        echo.encode({"value": value}, 1 << 20)
+    with pytest.raises(TypeError, match="returned a value that cannot be replicated"):
+        echo.encode_result(value)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "says"),
+    [
+        (Item, "Item cannot be replicated; use its primary key"),
+        ("list[Item] | None", "Item cannot be replicated"),
+        (WithItem, "Item cannot be replicated"),
+        (complex, "complex cannot be replicated; use a dataclass"),
+        (set[int], "use a list"),
+        (Line | Offer, "unions may not contain more than one"),
+    ],
+)
+def test_an_unsupported_annotation_is_refused_when_the_command_is_defined(annotation, says):
+    with pytest.raises(TypeError, match=f"echo: the annotation of 'value' is not supported: .*{says}"):
+        echo_of(annotation)
+
+
+def test_a_value_is_refused_long_before_it_could_exceed_a_nodes_recursion_limit():
+    echo, _ = echo_of(Any)
+    value = 1
+    for _ in range(MAX_DEPTH):
+        value = (value,)
+    echo.encode({"value": value}, 1 << 20)
+    with pytest.raises(InvalidArguments, match="'value' is nested more than 64 levels deep"):
+        echo.encode({"value": (value,)}, 1 << 20)
+
+
+def test_a_model_is_refused_as_the_annotation_of_a_result():
+    def find(ctx) -> Item: ...
+
+    with pytest.raises(TypeError, match="the annotation of the result is not supported"):
+        command(find)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="this Python evaluates annotations at once")
+def test_a_deferred_annotation_may_name_a_class_that_is_defined_later():
+    source = "def book(ctx, kinds: list[Later], user: OnlyForTypeCheckers = None) -> Later: ..."
+    exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
+    book = Command(namespace["book"], name="shop.book")
+    namespace["Later"] = Kind
+    assert book.arguments.restore({"kinds": [2], "user": 7}) == {"kinds": [Kind.REFUND], "user": 7}
+
+
+def test_a_default_of_none_makes_a_parameter_optional():
+    def annotate(ctx, note: str = None): ...  # noqa: RUF013
+
+    assert codec.decode_command(Command(annotate, name="x").encode({}, 100)).arguments == {"note": None}
+
+
+def test_a_result_that_does_not_fit_rolls_its_command_back(node, register):
+    def add(ctx) -> int:
+        return Item.objects.create(id=ctx.index, name="nail").name
+
+    with pytest.raises(CommandFailed, match="Expected `int`, got `str`"):
+        register(Command(add, name="values.add")).propose()
+    assert not Item.objects.exists()
+
+
+def test_outcome_restores_a_result_without_being_told_the_command(node, register):
+    echo, _ = echo_of(Line)
+    node.lose_answer = lambda payloads: len(node.proposed) > 1  # the first entry opens the session
+    with pytest.raises(raftlog.OutcomeUnknown) as unknown:
+        register(echo).with_options(timeout=0.2).propose(LINE)
+    assert raftlog.outcome(unknown.value.proposal_id, timeout=10) == LINE
+
+
+def test_a_process_without_the_command_never_gets_a_bare_value():
+    echo, _ = echo_of(Kind)
+    with pytest.raises(TypeError, match="has committed, but this process lacks the code"):
+        decode_result(echo.encode_result(Kind.REFUND))
+
+
+def test_a_member_that_this_code_lacks_is_a_mismatch():
+    echo, _ = echo_of(Kind)
+    assert echo.arguments.mismatch({"value": 2}) == ""
+    assert echo.arguments.mismatch({"value": 3}) == "has an annotation for 'value' that the argument does not fit"
+
+
+def test_a_dataclass_that_rejects_its_fields_only_later_fails_the_call_and_not_the_node(node, register, monkeypatch):
+    echo, _ = echo_of(Offer)
+    offer = register(echo).propose(Offer("tea"))
+    propose = node.propose
+
+    def end_offer_and_propose(*arguments):
+        monkeypatch.setattr(Offer, "IS_OPEN", False)
+        propose(*arguments)
+
+    monkeypatch.setattr(node, "propose", end_offer_and_propose)
+    with pytest.raises(CommandFailed, match="the offer has ended"):
+        echo.propose(offer)
+    assert node.machine.healthy
