@@ -35,8 +35,8 @@ logger = logging.getLogger("raftlog.snapshots")
 MIN_LOST_FILES: Final = 3
 # The last column is the name under which an unfinished upload has been saved since.
 _FILES_AT: Final = (
-    "SELECT content, iif(placed <= ?1, name, NULL), size, began_at, iif(placed <= ?1, placed, NULL), name FROM files "
-    "WHERE coalesce(content, placed) <= ?1 AND (removed IS NULL OR removed > ?1) ORDER BY name"
+    "SELECT content, iif(placed <= :index, name, NULL), size, began_at, iif(placed <= :index, placed, NULL), name "
+    "FROM files WHERE coalesce(content, placed) <= :index AND (removed IS NULL OR removed > :index) ORDER BY name"
 )
 _decode_header = msgspec.msgpack.Decoder(tuple[int, bytes | None, int, int]).decode  # content, name, mode, mtime
 
@@ -112,7 +112,7 @@ def pack_files(media: Media, index: int, file: IO[bytes]) -> None:
                 "node until it has caught up, and try again"
             )
         _write_list(file, map(encode, catalog.execute("SELECT * FROM results WHERE entry <= ?", [index])))
-        rows = partial(catalog.execute, _FILES_AT, [index])
+        rows = partial(catalog.execute, _FILES_AT, {"index": index})
         _write_list(file, (encode([*row[:5], media.mode_of(row[1]) if row[0] is None else 0]) for row in rows()))
         for content, name, *_, latest_name in rows():
             if content is not None and (source := media.open(content, latest_name)):
@@ -184,7 +184,7 @@ def _unpack_contents(media: Media, catalog: sqlite3.Connection, frames: Callable
 
 
 def _start_over(catalog: sqlite3.Connection, index: int) -> None:
-    catalog.execute("UPDATE position SET applied = ?1, horizon = ?1", [index])
+    catalog.execute("UPDATE position SET applied = :index, horizon = :index", {"index": index})
     catalog.execute("CREATE TEMP TABLE old (name blob PRIMARY KEY, content, removed)")
     catalog.execute("INSERT INTO old SELECT name, content, NULL FROM files WHERE name IS NOT NULL AND removed IS NULL")
     catalog.execute("DELETE FROM files")
