@@ -29,7 +29,6 @@ __all__ = [
     "command",
     "follow_changes",
     "idempotent",
-    "is_applying",
     "linearizable",
     "lock",
     "max_staleness",
@@ -41,7 +40,6 @@ __all__ = [
 
 if TYPE_CHECKING:
     from raftlog import exceptions as exceptions
-    from raftlog.apply.applying import is_applying
     from raftlog.client.reads import linearizable, max_staleness
     from raftlog.client.retry import retry_on_conflict
     from raftlog.commands.context import CommandContext
@@ -67,7 +65,6 @@ else:
 
 # Where each name is defined. Those that are not listed come from raftlog.exceptions.
 _EXPORTS = {
-    "apply.applying": ("is_applying",),
     "client.reads": ("linearizable", "max_staleness"),
     "client.retry": ("retry_on_conflict",),
     "commands.context": ("CommandContext",),

@@ -22,14 +22,14 @@ import raftlog
 from raftlog.contrib import leader, sequences
 
 
-@raftlog.command
-def buy(ctx: raftlog.CommandContext, item_id: int, *, quantity: int = 1) -> str:
-    return f"{sequences.allocate(ctx, 'order')} at {ctx.now}"
+@raftlog.command(takes_context=True)
+def buy(context: raftlog.CommandContext, item_id: int, *, quantity: int = 1) -> str:
+    return f"{sequences.next_number('order')} at {context.now}"
 
 
 @raftlog.command(raises=[KeyError])
-def cancel(ctx: raftlog.CommandContext, *, order: str) -> bool:
-    return bool(buy(ctx, 3))
+def cancel(*, order: str) -> bool:
+    return bool(buy(raftlog.CommandContext(), 3))
 
 
 @raftlog.only_on_leader(name="report")
@@ -48,6 +48,8 @@ async def view() -> None:
 
 
 assert_type(buy.propose(item_id=3), str)
+assert_type(cancel(order="a"), bool)
+buy(3, 3)  # arg-type
 assert_type(report(1), float | None)
 assert_type(leader.run(lambda lease: lease.name), str)
 buy.propose(item_id="3")  # arg-type

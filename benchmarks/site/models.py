@@ -6,8 +6,7 @@ from django.db import models
 
 
 class Row(models.Model):
-    # The index of the command that made it.
-    id: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
+    id: models.BigAutoField[int, int] = models.BigAutoField(primary_key=True)
     value: models.CharField[str, str] = models.CharField(max_length=200)
 
     def __str__(self) -> str:

@@ -1,7 +1,4 @@
-"""The bank's commands. Each runs on every node, in the same order and with the same result.
-
-A command must therefore get the time and random numbers from `ctx`, never from its host.
-"""
+"""The bank's commands. The leader runs each call in a transaction, and every node applies its rows."""
 
 from django.db.models import F
 
@@ -14,7 +11,7 @@ class NotEnoughMoney(Exception):
 
 
 @command
-def open_account(ctx, *, name: str, balance: int = 0) -> int:
+def open_account(*, name: str, balance: int = 0) -> int:
     """Open an account with an initial balance in cents and return its id. The name must be unique."""
     if balance < 0:
         raise ValueError(f"balance is {balance}; it cannot be negative")
@@ -22,7 +19,7 @@ def open_account(ctx, *, name: str, balance: int = 0) -> int:
 
 
 @command
-def pay_in(ctx, *, name: str, amount: int) -> None:
+def pay_in(*, name: str, amount: int) -> None:
     """Deposit `amount` cents for `name`, opening an account if there is none."""
     if amount < 1:
         raise ValueError(f"amount is {amount}; it must be at least 1")
@@ -32,7 +29,7 @@ def pay_in(ctx, *, name: str, amount: int) -> None:
 
 
 @command(raises=[NotEnoughMoney])
-def transfer(ctx, *, source: str, target: str, amount: int, reference: str = "") -> int:
+def transfer(*, source: str, target: str, amount: int, reference: str = "") -> int:
     """Move `amount` cents; returns the transfer's number."""
     if amount < 1:
         raise ValueError(f"amount is {amount}; it must be at least 1")
@@ -44,7 +41,4 @@ def transfer(ctx, *, source: str, target: str, amount: int, reference: str = "")
         raise NotEnoughMoney(f"{source} has {payer.balance}, less than {amount}")
     Account.objects.filter(pk=payer.pk).update(balance=F("balance") - amount)
     Account.objects.filter(pk=payee.pk).update(balance=F("balance") + amount)
-    made = Transfer.objects.create(
-        number=ctx.index, reference=reference, source=payer, target=payee, amount=amount, made_at=ctx.now
-    )
-    return made.number
+    return Transfer.objects.create(reference=reference, source=payer, target=payee, amount=amount).number

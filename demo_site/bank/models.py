@@ -1,7 +1,7 @@
 """The bank's models: accounts, and the transfers and payments between them. All are ordinary Django models.
 
-A transfer is a command (commands.py) and runs on every node, which suits heavily contended accounts. A payment is plain
-Django code (payments.py) that runs once, and its rows are replicated to the other nodes.
+A transfer is a command (commands.py), which the leader runs. That suits heavily contended accounts. A payment is a
+transaction (payments.py), which runs in the caller's process. The rows of both are replicated to all nodes.
 
 Two invariants hold on every node, whichever processes are killed (`audit` reports violations):
 
@@ -25,14 +25,13 @@ class Account(models.Model):
 
 
 class Transfer(models.Model):
-    # The index of its command in the log: unique, and the same on every node.
-    number = models.BigIntegerField(primary_key=True)
+    number = models.BigAutoField(primary_key=True)
     # The caller's name for the transfer. It is not unique, so that a command that was applied twice would show.
     reference = models.CharField(max_length=64, db_index=True)
     source = models.ForeignKey(Account, on_delete=models.PROTECT, related_name="outgoing")
     target = models.ForeignKey(Account, on_delete=models.PROTECT, related_name="incoming")
     amount = models.BigIntegerField(help_text="cents")
-    made_at = models.DateTimeField()
+    made_at = models.DateTimeField(auto_now_add=True)
 
     class Meta:
         ordering = ["number"]

@@ -15,9 +15,14 @@ from raftlog.operations.status.activity import collect_activity
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     activity = collect_activity(load_settings(), TIMEOUT)
-    titles = [_("Waiting"), _("Holding locks"), _("Slowest recent waits")]
+    lists = [  # the title, the activities, and whether they are waits
+        (_("Waiting"), activity.waiting, True),
+        (_("Holding locks"), activity.holding, False),
+        (_("Running commands"), activity.commands, False),
+        (_("Slowest recent waits"), activity.slowest, True),
+    ]
     sections = [
-        (title, [(each, moment(each.began_at)) for each in activities], activities is not activity.holding)
-        for title, activities in zip(titles, [activity.waiting, activity.holding, activity.slowest], strict=True)
+        (title, [(each, moment(each.began_at)) for each in activities], are_waits)
+        for title, activities, are_waits in lists
     ]
     return render(request, "activity", context | {"delays": activity.delays.values(), "sections": sections})

@@ -15,16 +15,15 @@ from django.utils.translation import gettext_lazy as _
 
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.admin.permissions import visibility_for
-from raftlog.apply.failures import message_of, refusal_of
+from raftlog.apply.failures import read_failure, refusal_of
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
-from raftlog.commands import codec
-from raftlog.commands.failures import decode_failure
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
-from raftlog.operations.divergence.secrets import SECRET, hide, without_secret_literals, without_secrets
+from raftlog.operations.divergence.secrets import without_secret_literals, without_secrets
 from raftlog.operations.inspection.entries import KIND_NAMES, Visibility, line_of, plain, shorten, time_of
 from raftlog.operations.inspection.read_log import NodeSource, Reader, columns_of
+from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED, Outcome
 from raftlog.utils.program import reword
 
@@ -100,6 +99,8 @@ class PublicReader(Reader):
         for entry in super().entries(first, last):
             if entry.get("arguments"):
                 entry["arguments"] = without_secrets(entry["command"], entry["arguments"])
+            if entry.get("result") is not None:
+                entry |= without_secrets(entry["command"], {"result": entry["result"]})
             for change in entry.get("changes", ()):
                 for part in ("key", "values"):
                     if change.get(part):
@@ -114,15 +115,18 @@ def add_outcomes(settings: Settings, entries: list[dict[str, Any]], visible: Vis
     indices = {"first": entries[-1]["index"], "last": entries[0]["index"]}
     answer = ask(settings, "applied", indices, timeout=TIMEOUT)
     ends = [last for last, _time in answer["moments"]]
-    outcomes = {index: (status, result) for index, status, result in answer["outcomes"]}
+    outcomes = {(index, key): (status, result) for index, key, status, result in answer["outcomes"]}
     for entry in entries:
         position = bisect.bisect_left(ends, entry["index"])
         # The node records batches by their last entry, so the oldest batch may start after this entry.
         if position < len(ends) and (position or entry["index"] == ends[0]):
             at = answer["moments"][position][1]
             entry["applied_at"] = datetime.datetime.fromtimestamp(at, datetime.UTC)
-        if entry["index"] in outcomes:
-            entry["end"] = end_of(entry, *outcomes[entry["index"]], visible=visible)
+        proposer = entry.get("worker", entry)  # a call has the outcome in its entry only if that was applied
+        if "session" in proposer:
+            key = proposal_key(bytes.fromhex(proposer["session"]), proposer["sequence"])
+            if (outcome := outcomes.get((entry["index"], key))) is not None:
+                entry["end"] = end_of(entry, *outcome, visible=visible)
 
 
 def end_of(entry: dict[str, Any], status: int, result: bytes, visible: Visibility) -> dict[str, str]:
@@ -131,24 +135,24 @@ def end_of(entry: dict[str, Any], status: int, result: bytes, visible: Visibilit
     try:
         if status not in STATUS:
             return {"status": label, "text": refusal_of(Outcome(b"", status, 0, result))[1]}
+        if "command" in entry and status == APPLIED:
+            return end_of_call(entry)
         if "changes" in entry:
             apply_result = decode_apply_result(result)
             # The database's own message may quote a value. raftlog words all other reasons itself.
             is_visible = visible.statements or apply_result.kind is not ApplyStatus.REFUSED
             text = apply_result.reason if is_visible else apply_result.reason.partition(":")[0]
             return {"status": apply_result.kind.name.lower().replace("_", " "), "text": text}
-        if status == FAILED:
-            failure = decode_failure(result)
-            name = type(failure).__name__
-            return {"status": label, "text": f"{name}: {message_of(failure)}" if visible.arguments else name}
-        value = codec.decode(result) if "command" in entry and visible.arguments else None
-        if isinstance(value, codec.TypedResult):
-            value = value.value
-        if SECRET.search(entry.get("command", "")):
-            value = hide(value)
-        return {"status": label, "text": "" if value is None else shorten(value)}
+        return {"status": label, "text": read_failure(result).name if status == FAILED else ""}
     except msgspec.MsgspecError as error:
         return {"status": label, "text": _("cannot be decoded: %(error)s") % {"error": error}}
+
+
+def end_of_call(call: dict[str, Any]) -> dict[str, str]:
+    if call["outcome"] == "returned":
+        return {"status": STATUS[APPLIED], "text": "" if call["result"] is None else shorten(call["result"])}
+    name = call["exception"].rpartition(".")[2]
+    return {"status": STATUS[FAILED], "text": name if call["message"] is None else f"{name}: {call['message']}"}
 
 
 def shown(entry: dict[str, Any]) -> dict[str, Any]:

@@ -1,26 +1,24 @@
-"""The effects of one apply transaction, and the work that follows its commit. Runs in the apply thread."""
+"""The effects of one apply transaction. Runs in the apply thread."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Iterator
+import itertools
+from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
-from django.db import connections
 
-from raftlog.apply.applying import CommandCall, applying
 from raftlog.apply.metadata import running_hash
 from raftlog.apply.metadata.applied import Applied, write_applied
 from raftlog.apply.metadata.changes import EntryChanges, FeedWriter, Group
 from raftlog.apply.metadata.running_hash import Link
 from raftlog.apply.metadata.sessions import Result, Sessions
 from raftlog.apply.modes import Mode, RetryBatch
-from raftlog.apply.port import BackendPort
 from raftlog.apply.transactions.fingerprint import Unhashed
+from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.exceptions import ApplyStopped
 from raftlog.raft.consensus.entries import (
-    COMMAND,
     FILE,
     FRAGMENT,
     NO_OP,
@@ -31,11 +29,8 @@ from raftlog.raft.consensus.entries import (
     EntryBatch,
 )
 from raftlog.raft.server.ports import APPLIED, Outcome
-from raftlog.utils.log_fields import log_fields
 
-logger = logging.getLogger("raftlog.apply")
-
-# Entry kinds that neither run project code nor change the schema.
+# Entry kinds that change neither the schema nor the cluster.
 SHORT: Final = frozenset({TRANSACTION, RESERVE, FRAGMENT, FILE, NO_OP, OPEN_SESSION})
 
 
@@ -54,17 +49,12 @@ class BatchEffects:
     def __init__(self, cursor: Any, applied: Applied, mode: Mode) -> None:
         self.mode, self.cursor = mode, cursor
         self.primary_epoch = 0  # in which this host is PostgreSQL's primary after the entries, or 0
-        self.has_queued = False  # whether an entry has queued a command
         self.sessions = Sessions(cursor, applied.sessions)
         self.session_count = 0  # how many sessions are open; 0: no entry has opened one, so the number is unchanged
         self.before = applied  # the log position when the transaction began
         # The log position after the entries so far. Changes: advance(), the Dispatcher.
         self.applied = applied
-        self.outcomes: list[Outcome] = []  # one per client entry, in log order
-        # The commands that were run.
-        self.commands: list[CommandCall] = []
-        # The project's on_commit hooks.
-        self.hooks: list[Callable[[], Any]] = []
+        self.outcomes: list[Outcome] = []  # one per client entry, each followed by those of its calls, in log order
         # Index of an entry that runs statements, which always has a transaction of its own. 0: there is none.
         self.statement_index = 0
         # Why the next entry is not part of this transaction, or None if the whole batch is.
@@ -90,10 +80,14 @@ class BatchEffects:
             feed.restart(cursor, self._feed_begins_after)
         feed.write(cursor, self.applied.index, self.changes)
 
-    def changed(self, entry: Entry, header: ClientHeader, groups: list[Group]) -> None:
-        """Record the changes of `entry` for the change feed."""
-        command = self.commands[-1].command if header.kind == COMMAND else ""
-        self.changes.append(EntryChanges(entry.index, header.session, command, groups))
+    def changed(self, entry: Entry, header: ClientHeader, groups: list[Group], calls: list[CallRecord]) -> None:
+        """Record the changes of `entry` for the change feed, separately for each of its `calls`."""
+        if not calls:
+            self.changes.append(EntryChanges(entry.index, header.session, "", groups))
+            return
+        names = {position: call.name for position, call in enumerate(calls)}
+        for position, of_call in itertools.groupby(groups, attrgetter("call")):
+            self.changes.append(EntryChanges(entry.index, header.session, names.get(position, ""), list(of_call)))
 
     def extend_hash(self, entry: Entry, result: Result, differences: bytes) -> None:
         """Extend the running hash by `entry`."""
@@ -109,48 +103,10 @@ class BatchEffects:
 
 
 def entries(batch: EntryBatch) -> Iterator[Entry]:
-    """Yield the entries of a batch. An object per entry is cheap compared with running a command."""
+    """Yield the entries of a batch."""
     index = batch.first_index
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
         for payload in batch.payloads[start : start + count]:
             yield Entry(index, term, log_time, payload)
             index += 1
-
-
-def after_commit(
-    index: int, hooks: list[Callable[[], Any]], commands: list[CommandCall], is_leader: Callable[[], bool]
-) -> None:
-    """Run the on_commit hooks of the entries up to `index` and, on the leader, the on_leader effects.
-
-    Exceptions are only logged, because the entries have already been applied.
-    """
-    effects = [(f"an on_commit hook of entries up to {index}", hook) for hook in hooks]
-    if any(context.effects for context in commands) and is_leader():
-        effects += [
-            (f"on_leader of entry {context.index} ({context.command})", effect)
-            for context in commands
-            for effect in context.effects
-        ]
-    applying.command, applying.is_over = commands[-1] if commands else None, True
-    try:
-        for what, effect in effects:
-            try:
-                effect()
-            except Exception:  # project code
-                fields = log_fields("receiver_failed", about=what)
-                logger.exception("%s failed. Fix that code; the call will not be retried", what, extra=fields)
-    finally:
-        applying.command, applying.is_over = None, False
-    if effects:
-        _close_old_connections()
-
-
-def _close_old_connections() -> None:
-    """Treat the connections that project code has opened to other databases as Django does after a request.
-
-    This thread serves no requests, so it would otherwise keep using one after its server has restarted.
-    """
-    for connection in connections.all(initialized_only=True):
-        if not isinstance(connection, BackendPort) and not connection.in_atomic_block:  # a test's transaction is open
-            connection.close_if_unusable_or_obsolete()

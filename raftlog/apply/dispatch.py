@@ -1,27 +1,25 @@
 """Runs the entries of one apply transaction according to their kind, in the apply thread.
 
-Rules: always a result, malformed entries.
+No entry runs the project's code. Rules: always a result, malformed entries, commands run once.
 """
 
 from __future__ import annotations
 
-import contextlib
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple, Protocol
+from typing import Final
 
 import msgspec
 
 from raftlog.apply import features
-from raftlog.apply.applying import CommandCall
 from raftlog.apply.batch import BatchEffects, Entry, entries
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.failures import describe_failure, describe_refusal
 from raftlog.apply.held import Held, Watch
-from raftlog.apply.metadata.sessions import Result
+from raftlog.apply.metadata.sessions import Result, refused
 from raftlog.apply.modes import Mode, RetryBatch
-from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Unexplained, encode_apply_result
-from raftlog.apply.transactions.write_set import CommandResult
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained, encode_apply_result
+from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.entries import (
@@ -48,53 +46,16 @@ REBUILD_ADVICE: Final = (
 )
 
 
-class _Queued(Exception):
-    """Keeps a session from recording a result for a command that has not run yet."""
-
-
-class CommandRun(NamedTuple):
-    """What running a command's entry has led to."""
-
-    result: Result
-    # Set if the command has failed in a way that may be specific to this host, so that a majority has to confirm it.
-    cause: Unexplained | None
-    call: CommandCall | None  # None if the entry is malformed
-
-
-class CommandRunner(Protocol):
-    """Runs the entries of commands, in the apply thread. commands.runner.Runner implements it."""
-
-    def run(self, database: ApplyConnection, entry: Entry, mode: Mode, rejected_with: Exception | None) -> CommandRun:
-        """Run a command in the open transaction or, if that was `rejected_with` an error before, record the error.
-
-        Raises RetryBatch, ApplyStopped, database errors.
-        """
-
-    def failure_if_malformed(self, entry: Entry) -> Result | None:
-        """Return the result of an entry that no release can run, or None."""
-
-
-class Rejection(NamedTuple):
-    """The error that rolled back a transaction with a single entry, and so becomes the result of that entry."""
-
-    error: Exception
-    # True if a constraint rejected a command's changes, which happens on every host.
-    is_certain: bool
-
-    @property
-    def cause(self) -> Unexplained:
-        return Unexplained("", None, describe_refusal(self.error), is_refusal=True)
-
-
 @dataclass(slots=True)
 class Dispatcher:
     """Fills in a BatchEffects, inside the open transaction of the apply connection."""
 
     _database: ApplyConnection
     _effects: BatchEffects
-    _commands: CommandRunner
     _watch: Watch
-    _rejection: Rejection | None
+    # The error that has rolled back an earlier transaction with this single entry, and so becomes its result.
+    _rejection: Exception | None
+    _calls: list[CallRecord] = field(default_factory=list)  # of the entry that is being applied, once they are admitted
 
     def run_entries(self, batch: EntryBatch) -> None:
         """Run all entries, or those before the first that cannot be part of this transaction.
@@ -117,16 +78,10 @@ class Dispatcher:
         kind, effects = entry.payload[0], self._effects
         if kind in CLIENT_KINDS and len(entry.payload) < HEADER_BYTES:
             return  # it has no session that could store a result
-        if kind == COMMAND and self._database.transactions.queues_commands:
-            self._queue_command(entry)
-        elif kind == COMMAND or kind in WRITE_SET_KINDS:
-            header = client_header(entry.payload)
-            first_time = partial(self._run_proposal, entry, header)
-            effects.outcomes.append(
-                Outcome(entry.payload[KEY], *effects.sessions.once(header, entry.log_time, first_time))
-            )
-            if (ended := self._database.transactions.take_command_result()) is not None:
-                self._end_command(entry, ended)
+        if kind in WRITE_SET_KINDS:
+            self._run_write_set(entry)
+        elif kind == COMMAND:  # no leader appends one
+            effects.outcomes.append(Outcome(entry.payload[KEY], *refused("a call is in the log without its result")))
         elif kind == OPEN_SESSION:
             effects.outcomes.append(Outcome(entry.payload[KEY], *self._open_session(entry)))
         elif kind == CONFIGURATION:
@@ -141,36 +96,43 @@ class Dispatcher:
                 "version that the other hosts run and restart the node"
             )
 
-    def _queue_command(self, entry: Entry) -> None:
-        """The caller gets an outcome now only if the command has ended already, or its session refuses it."""
-        effects = self._effects
+    def _run_write_set(self, entry: Entry) -> None:
+        effects, header = self._effects, client_header(entry.payload)
+        self._calls = []
+        result = effects.sessions.once(header, entry.log_time, partial(self._run_proposal, entry, header))
+        effects.outcomes.append(Outcome(entry.payload[KEY], *result))
+        if result.status == APPLIED:
+            for call in self._calls:
+                self._end_call(entry, call)
 
-        def queue() -> Result:
-            if (failure := self._commands.failure_if_malformed(entry)) is not None:
-                return failure
-            self._database.transactions.queue_command(
-                effects.cursor, entry.index, entry.term, entry.log_time, entry.payload
-            )
-            effects.has_queued = True
-            raise _Queued
+    def _admit_group(self, entry: Entry, group: CallGroup) -> None:
+        """Raise Refused unless all calls may take effect, because each may have read the rows of those before it.
 
-        with contextlib.suppress(_Queued):
-            result = effects.sessions.once(client_header(entry.payload), entry.log_time, queue)
-            effects.outcomes.append(Outcome(entry.payload[KEY], *result))
+        A deposed leader's calls have seen its log time, which says nothing about that of the entries before this one.
+        """
+        if group.term != entry.term:
+            raise Refused(ApplyStatus.STALE_GROUP, "the leader has changed since the calls were started")
+        for call in group.calls:
+            if call.status != SKIPPED and self._effects.sessions.lookup(client_header(call.header), entry.log_time):
+                raise Refused(ApplyStatus.STALE_GROUP, f"a call of {call.name} has ended already")
+        self._calls = group.calls
 
-    def _end_command(self, entry: Entry, ended: CommandResult) -> None:
-        """The command has taken effect, so its caller gets the result even if the session no longer stores it."""
-        effects, result = self._effects, Result(ended.status, ended.at, ended.result)
-        effects.sessions.once(client_header(ended.header), entry.log_time, lambda: result)
-        effects.outcomes.append(Outcome(ended.header[KEY], *result))
-        if effects.changes and effects.changes[-1].index == entry.index:
-            effects.changes[-1].command = ended.name
+    def _end_call(self, entry: Entry, call: CallRecord) -> None:
+        """Give a call its outcome. A skipped one has none if its session was opened too late for the worker to see."""
+        sessions, header = self._effects.sessions, client_header(call.header)
+        if call.status == SKIPPED:
+            result = sessions.lookup(header, entry.log_time)
+        else:
+            result = Result(call.status, entry.index, call.result)
+            sessions.record(header, entry.log_time, result)
+        if result is not None:
+            self._effects.outcomes.append(Outcome(call.header[KEY], *result))
 
     def _open_session(self, entry: Entry) -> Result:
         effects = self._effects
         if self._rejection is not None:
-            result = Result(FAILED, entry.index, msgspec.msgpack.encode(describe_failure(self._rejection.error)))
-            self._hold_until_confirmed(entry, result, self._rejection.cause)
+            result = Result(FAILED, entry.index, msgspec.msgpack.encode(describe_failure(self._rejection)))
+            self._hold_until_confirmed(entry, result, _cause_of(self._rejection))
             effects.extend_hash(entry, result, b"")
             return result
         session_id, program = client_header(entry.payload).session, entry.payload[HEADER_BYTES:]
@@ -179,14 +141,14 @@ class Dispatcher:
         return result
 
     def _run_proposal(self, entry: Entry, header: ClientHeader) -> Result:
-        """Run a command or a transaction that is not a duplicate."""
-        result = self._run_command(entry) if header.kind == COMMAND else self._run_transaction(entry)
+        """Run a transaction that is not a duplicate."""
+        result = self._run_transaction(entry)
         differences, groups = self._database.transactions.take_effects()
         if result.status != APPLIED:  # a rejected transaction may have left the effects of its rolled-back attempt
             differences, groups = b"", []
         self._effects.extend_hash(entry, result, differences)
         if groups or differences:
-            self._effects.changed(entry, header, groups)
+            self._effects.changed(entry, header, groups, self._calls)
         return result
 
     def _adopt_cluster(self, entry: Entry) -> None:
@@ -222,9 +184,10 @@ class Dispatcher:
     def _run_transaction(self, entry: Entry) -> Result:
         cause: Unexplained | None
         if self._rejection is not None:
-            cause = self._rejection.cause
+            cause = _cause_of(self._rejection)
             apply_result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
         else:
+            self._database.transactions.applier.admit_group = partial(self._admit_group, entry)
             apply_result = self._database.apply_transaction(entry, self._effects.mode)
             cause = self._database.transactions.applier.unexplained
         status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
@@ -239,21 +202,6 @@ class Dispatcher:
             raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.summary}; this node pulls a snapshot")
         return result
 
-    def _run_command(self, entry: Entry) -> Result:
-        rejection = self._rejection
-        result, cause, call = self._commands.run(
-            self._database, entry, self._effects.mode, rejection and rejection.error
-        )
-        if call is None:
-            return result
-        if rejection is not None and not rejection.is_certain:
-            cause = rejection.cause
-        if cause is not None:
-            self._hold_until_confirmed(entry, result, cause)
-        if result.at == entry.index:  # otherwise the command already ran under the same idempotency key
-            self._effects.commands.append(call)
-        return result
-
     def _hold_until_confirmed(self, entry: Entry, failure: Result, cause: Unexplained) -> None:
         """Return only if `failure` may be recorded. Until the other hosts have confirmed it, raise Held."""
         if not self._watch.must_hold(entry.index):
@@ -262,3 +210,7 @@ class Dispatcher:
             raise RetryBatch(Mode.SINGLE)
         self._effects.extend_hash(entry, failure, b"")
         raise Held(entry.index, self._effects.running_hash, cause)
+
+
+def _cause_of(rejection: Exception) -> Unexplained:
+    return Unexplained("", None, describe_refusal(rejection), is_refusal=True)

@@ -1,18 +1,14 @@
-"""Classifies a failure as deterministic or specific to this node (rule: apply results).
+"""Tells a database's errors about a statement from those about this host, and describes failures (rule: apply results).
 
-- Command: IntegrityError, DataError and any exception from the command's function. The changes are rolled back, every
-  node records the same failure, and the caller receives it.
-- Uncertain: any other rejection by the database, a missing module or file, RecursionError, SystemExit. Either the entry
-  or this host may be at fault, so the failure counts only if a majority hits it (rule: always a result).
-- Infrastructure: the database is locked, full or unreachable. Apply retries until it works.
-- Node: MemoryError, and disk or connection errors. Apply stops on this node.
+- A *refusal* is about the statement. Either the entry or this host may be at fault, so it counts only if a majority
+  meets it (rule: always a result).
+- *Infrastructure*: the database is locked, full or unreachable. Apply retries until it works.
 
 The functions take no lock and may be called from any thread.
 """
 
 from __future__ import annotations
 
-import enum
 import re
 from typing import Final
 
@@ -21,15 +17,11 @@ from django.db import DataError, IntegrityError, transaction, utils
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog import exceptions
-from raftlog.exceptions import ApplyStopped, NotLeader, NotProposed, SessionExpired
+from raftlog.exceptions import NotLeader, NotProposed, SessionExpired
 from raftlog.raft.server.ports import REFUSED, Outcome
 
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
-IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the command continued after a failed statement
-
-STOPPING: Final = (ApplyStopped, MemoryError, OSError)
-_BAD_PATH: Final = (FileNotFoundError, FileExistsError, IsADirectoryError, NotADirectoryError, PermissionError)
-UNCERTAIN: Final = (RecursionError, ImportError, SystemExit, *_BAD_PATH)
+IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the transaction continued after a failed statement
 
 # SQLite reports these as OperationalError, although they depend only on the data and so are deterministic.
 SQLITE_DATA_ERRORS: Final = (
@@ -54,30 +46,6 @@ POSTGRESQL_DAMAGED: Final = ("XX001", "XX002")  # data_corrupted, index_corrupte
 _DETERMINISTIC: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError, "DataError": DataError}
 _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
-_ADDRESS = re.compile(r"\b0x[0-9a-f]{6,}")
-
-
-class Blame(enum.Enum):
-    """The cause of a failure."""
-
-    COMMAND = "command"
-    UNCERTAIN = "uncertain"
-    INFRASTRUCTURE = "infrastructure"
-    NODE = "node"
-
-
-def blame(error: BaseException, declared: tuple[type[Exception], ...], driver_error: type[Exception]) -> Blame:
-    """Classify an exception from a command's function. `driver_error` is the database driver's base exception."""
-    if declared and isinstance(error, declared):
-        return Blame.COMMAND
-    if isinstance(error, UNCERTAIN):
-        return Blame.UNCERTAIN
-    if isinstance(error, STOPPING) or not isinstance(error, Exception):
-        return Blame.NODE
-    if not is_infrastructure(error, driver_error):
-        return Blame.COMMAND
-    return Blame.UNCERTAIN if is_refusal(error) else Blame.INFRASTRUCTURE
-
 
 def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bool:
     """Whether a database error may be particular to this host. is_refusal() narrows it down."""
@@ -90,16 +58,12 @@ def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bo
         return False
     if str(cause).startswith(SQLITE_DATA_ERRORS):
         return False
-    # The command may have used a raw driver cursor, which bypasses Django's exception wrapping.
+    # A raw driver cursor bypasses Django's exception wrapping.
     return not any(kind.__name__ in _DETERMINISTIC for kind in type(cause).__mro__)
 
 
 def lacks_schema(error: BaseException) -> bool:
-    """Whether a statement failed because a table or column is missing.
-
-    If migrations are replicated, every node has the same schema at a given entry and so fails in the same way. If each
-    host has its own schema, the failure is local and lasts until that host is migrated.
-    """
+    """Whether a statement failed because a table or column is missing."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
     code = getattr(cause, "sqlstate", None)
     return code in POSTGRESQL_LACKS if code else bool(SQLITE_LACKS.match(str(cause)))
@@ -152,7 +116,7 @@ def describe_refusal(error: Exception) -> str:
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True):
-    """The result of a command that has raised an exception. Only `name` must be the same on every node."""
+    """The result of a command that has raised an exception."""
 
     name: str  # of the exception's class
     text: str
@@ -185,13 +149,13 @@ def type_name(kind: type[BaseException]) -> str:
 def message_of(error: BaseException) -> str:
     try:
         return str(error)
-    except Exception:  # noqa: BLE001  (the project's __str__() must not stop a node)
+    except Exception:  # noqa: BLE001  (the project's __str__() must not hide the failure)
         return "<exception str() failed>"
 
 
 def storable(text: str) -> str:
-    """Remove memory addresses, which differ between nodes, and characters that are not valid Unicode."""
-    return _ADDRESS.sub("0x…", text).encode(errors="replace").decode()
+    """Replace the characters that are not valid Unicode."""
+    return text.encode(errors="replace").decode()
 
 
 _decoder = msgspec.msgpack.Decoder(Failure)

@@ -19,7 +19,7 @@ from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.apply.transactions.results import ApplyResult
-from raftlog.apply.transactions.write_set import CommandResult, UpkeepStatement, WriteSet
+from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
 
 
 class LocalTransaction(Protocol):
@@ -32,14 +32,10 @@ class LocalTransaction(Protocol):
 
 
 class TransactionPort:
-    """Applies transactions to one connection, and captures the changes of commands. See BackendPort.apply_port().
+    """Applies transactions to one connection. See BackendPort.apply_port().
 
-    A command's changes are not proposed, but certification, fingerprints and the change feed still need them.
     Called by the connection's thread, inside an apply transaction.
     """
-
-    # Whether a command's entry only queues it, for the primary to run (rule: queued commands).
-    queues_commands = False
 
     def __init__(self, transaction: LocalTransaction) -> None:
         self._transaction = transaction
@@ -54,19 +50,11 @@ class TransactionPort:
         return ""
 
     def short_transaction(self, mode: Mode) -> AbstractContextManager[Any] | None:
-        """Return a transaction for entries that run no project code and change no schema, or None if unsupported.
+        """Return a transaction for entries that change no schema, or None if unsupported.
 
         It yields a cursor for raftlog's own tables that accepts Django's placeholders.
         """
         raise NotImplementedError
-
-    def queue_command(self, cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> None:
-        """If `queues_commands`, queue a command's entry, unless an earlier entry of the same proposal has."""
-        raise NotImplementedError
-
-    def take_command_result(self) -> CommandResult | None:
-        """Return and clear the result of the queued command whose changes the last entry has applied."""
-        return None
 
     def primary_epoch(self) -> int:
         """PostgreSQL: return the epoch in which this host is the primary after the entries so far, or 0."""
@@ -89,9 +77,6 @@ class TransactionPort:
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
         """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
         raise NotImplementedError
-
-    def record(self, index: int) -> None:
-        """Attribute the rows changed since the last call to the command at `index`."""
 
     def close_versions(self, index: int) -> bytes:
         """Return the row and table versions for the apply metadata after the last entry, `index`."""
@@ -121,44 +106,54 @@ class TransactionPort:
         raise NotImplementedError
 
 
-class BatchGuard:
-    """Finds the commands whose result is only known at commit, so that they cannot share an apply transaction.
+class GroupPort:
+    """The open transaction in which a worker runs a group of calls, each in a savepoint (commands/group.py).
 
-    This class finds none, which suits an engine that only queues commands. Methods raise the driver's errors.
+    Called by the connection's thread. Methods raise Django's database errors.
     """
 
-    can_batch = True  # whether entries may share the current transaction; begin() sets it
+    def end_call(self, position: int) -> None:
+        """Check the deferred constraints as a commit would, and attribute the latest changes to this call."""
+        raise NotImplementedError
 
-    def connected(self) -> None:
-        """Called after each connect, outside a transaction."""
+    def raise_if_aborted(self) -> None:
+        """Raise the reason if raftlog or the database has rolled the whole transaction back."""
+        raise NotImplementedError
 
-    def begin(self, *, has_commands: bool = True) -> bool:
-        """Called at the start of each transaction. Returns False if the guard needs a new connection."""
-        return True
+    def can_continue(self) -> bool:
+        """Return whether another call would find the transaction like a new one, apart from the earlier calls' rows."""
+        raise NotImplementedError
 
-    def check_entry(self) -> bool:
-        """Return whether the last entry may have violated a foreign key, which only its own commit can tell."""
-        return False
+    def has_changed_session(self) -> bool:
+        """Return whether the calls have left something in the connection that outlasts the transaction."""
+        raise NotImplementedError
 
-    def has_missed(self) -> bool:
-        """Called before the commit. Returns whether an entry changed the schema, leaving the guard out of date."""
-        return False
+    def attach(self, group: CallGroup) -> None:
+        """Add the calls to the transaction's entry, which is then proposed even if no row has changed."""
+        raise NotImplementedError
+
+    def interrupt(self) -> None:
+        """End a running statement that would keep a signal handler from running. Thread-safe."""
 
 
 class BackendPort:
     """One thread's connection to a database."""
 
-    def batch_guard(self) -> BatchGuard:
-        """Return a guard for the apply thread's connection, which lasts across reconnects."""
-        return BatchGuard()
+    def begin_group(self, *, locks_tables: bool) -> GroupPort:
+        """Begin a command worker's transaction, as the first thing inside atomic(). Raises Django's database errors.
+
+        No transaction may change a row that it has read and then writes. On PostgreSQL, that makes it conflict, unless
+        it `locks_tables`.
+        """
+        raise NotImplementedError
+
+    def holds_write_lock(self) -> bool:
+        """SQLite: whether this connection holds the cluster's write lock between transactions, for a schema editor."""
+        return False
 
     def configure_for_apply(self) -> None:
         """Called after the apply thread has connected. Raises Django's database errors."""
         raise NotImplementedError
-
-    def has_open_transaction(self) -> bool:
-        """Return False if the database has rolled back by itself, as after RAISE(ROLLBACK) in a trigger on SQLite."""
-        return True
 
     def applying(self) -> AbstractContextManager[TransactionPort]:
         """Within this context the connection applies the log, so its writes are committed locally."""

@@ -4,14 +4,14 @@ A batch of entries shares one database transaction, which also advances the appl
 
 - *together*: without savepoints.
 - *guarded*: after a failure, the batch is retried from the start with a savepoint for each entry.
-- *single*: one entry whose result is only known at commit (port.BatchGuard).
+- *single*: one entry that changes the schema, takes long, or whose result is only known at commit.
 
 An entry has the same result in every mode, so it doesn't matter that nodes batch entries differently.
 
 No entry is ever skipped. Apply retries while the database is unavailable, holds an entry that the database rejects
 until the other hosts' results are known (held.py), and stops at an entry that this node cannot read.
 
-on_commit hooks run on every node after the batch commits. They can detect this with `is_applying()`.
+Apply runs none of the project's code. A command has run before, and its entry has the rows (rule: commands run once).
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from typing import Final
 from django.db import IntegrityError, connections
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.apply.batch import BatchEffects, after_commit
+from raftlog.apply.batch import BatchEffects
 from raftlog.apply.connection import ApplyConnection
-from raftlog.apply.dispatch import REBUILD_ADVICE, CommandRunner, Dispatcher, Rejection
+from raftlog.apply.dispatch import REBUILD_ADVICE, Dispatcher
 from raftlog.apply.failures import is_deadlock, is_infrastructure, is_refusal
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.applied import OTHER_APPLIER_ADVICE, Applied, read_applied
@@ -79,9 +79,8 @@ class DatabaseStateMachine:
     max_entries = 256  # one transaction of about 25 to 250 ms
     collects_batches = True
 
-    def __init__(self, alias: str, commands: CommandRunner, *, is_leader: Callable[[], bool] = lambda: False) -> None:
+    def __init__(self, alias: str) -> None:
         self.alias = alias
-        self.is_leader = is_leader
         # False while the database is unavailable, an entry is held, or apply has stopped. `last_error` says why.
         self.healthy = True
         self.last_error = ""
@@ -92,12 +91,10 @@ class DatabaseStateMachine:
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
         # Called with each statement that should run in the background. The node sets it once, before apply starts.
         self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
-        self.on_queued: Callable[[], None] = lambda: None  # likewise, called after commands were queued
         self.progress = ApplyProgress()  # likewise
         self._primary_epoch = 0  # in which this host is PostgreSQL's primary, as `progress` was last told, or 0
         # Work that needs the database to itself and changes no rows. Any thread may append some.
         self.chores: deque[Callable[[], None]] = deque()
-        self._commands = commands
         self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
         # None until _open() or reopen() first needs it, and after close().
         self._database: ApplyConnection | None = None
@@ -257,17 +254,16 @@ class DatabaseStateMachine:
             if not isinstance(error, IntegrityError) and not is_refusal(error):
                 raise
             # The database rejected the whole transaction, for example at commit. Find the entry that caused it.
-            is_certain = isinstance(error, IntegrityError) and bool(self._committing or error is database.failure)
             self._committing = None
             if mode is not Mode.SINGLE:
                 raise RetryBatch(Mode.SINGLE) from error
-            effects = self._transact_failed(database, batch, Rejection(error, is_certain))
+            effects = self._transact_failed(database, batch, error)
         self._finish(effects)
         for statement in database.transactions.take_upkeep():
             self.on_upkeep(statement)
         return effects
 
-    def _transact_failed(self, database: ApplyConnection, batch: EntryBatch, rejection: Rejection) -> BatchEffects:
+    def _transact_failed(self, database: ApplyConnection, batch: EntryBatch, rejection: Exception) -> BatchEffects:
         """Record `rejection` as the result of the one entry in `batch`."""
         try:
             return self._transact(database, batch, Mode.SINGLE, rejection)
@@ -280,18 +276,17 @@ class DatabaseStateMachine:
             ) from error
 
     def _transact(
-        self, database: ApplyConnection, batch: EntryBatch, mode: Mode, rejection: Rejection | None
+        self, database: ApplyConnection, batch: EntryBatch, mode: Mode, rejection: Exception | None
     ) -> BatchEffects:
         with database.transaction(mode, batch.payloads) as cursor:
             effects = BatchEffects(cursor, self._applied, mode)
-            dispatcher = Dispatcher(database, effects, self._commands, self.watch, rejection)
+            dispatcher = Dispatcher(database, effects, self.watch, rejection)
             dispatcher.run_entries(batch)
             if self._primary_epoch and _has_only_transactions(batch):
                 self._extend(database, effects, dispatcher)
             effects.primary_epoch = database.transactions.primary_epoch()
-            database.end(mode)
             effects.write(cursor, database.transactions.close_versions(effects.applied.index), self.feed)
-            effects.hooks, effects.unhashed = database.take_hooks(), database.transactions.take_unhashed()
+            effects.unhashed = database.transactions.take_unhashed()
             self._committing = effects
         return effects
 
@@ -339,9 +334,6 @@ class DatabaseStateMachine:
                 extra=log_fields("apply_resumed", index=effects.applied.index),
             )
             self.healthy, self.last_error = True, ""
-        if effects.has_queued:
-            self.on_queued()
-        after_commit(effects.applied.index, effects.hooks, effects.commands, self.is_leader)
         if isinstance(effects.cut, ApplyStopped):
             raise effects.cut
 

@@ -9,10 +9,10 @@ from functools import cache
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
-from raftlog.apply.applying import is_applying
 from raftlog.apply.port import BackendPort, TransactionPort
 from raftlog.backends.derived import combined
 from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.client.in_command import in_command
 from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
 from raftlog.conf.aliases import is_second_alias
@@ -70,8 +70,8 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def ensure_connection(self) -> None:
         forks.notice()
-        # A commit on the second alias would wait for the apply thread, which is the one that runs the command.
-        if is_applying() and is_second_alias(self.alias, limits().alias):
+        # The second alias would miss the command's changes, and wait for its locks.
+        if in_command.get() and is_second_alias(self.alias, limits().alias):
             raise NotReplicable(f"a command cannot use the second alias {self.alias!r}: use {limits().alias!r}")
         super().ensure_connection()
 

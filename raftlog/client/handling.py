@@ -62,6 +62,8 @@ TABLE: Final[dict[Handling, tuple[str, ...]]] = {
         "CommandNotSupported",
         "ConfigurationChangeRefused",
         "CommandFailed",
+        "CommandTimedOut",
+        "CommandCrashed",
         "NotMigrated",
         "IdempotencyKeyReused",
         "InsideTransaction",

@@ -100,8 +100,32 @@ class _Process:
 
 
 _process = _Process()
-current_session = _process.current
 forks.in_child(_process.forked)
+_of_thread = threading.local()  # `process` replaces `_process`: see proposing_directly()
+
+
+def _here() -> _Process:
+    process: _Process = getattr(_of_thread, "process", _process)
+    return process
+
+
+def current_session() -> ClientSession:
+    """Return this process's session. Raises NodeUnavailable."""
+    return _here().current()
+
+
+@contextlib.contextmanager
+def proposing_directly(proposer: Proposer) -> Iterator[None]:
+    """Give this thread a session of its own with `proposer`, for a thread of a node that runs in this process.
+
+    The process's own proposer queues all calls while such a node stops, and the node waits for its threads.
+    """
+    _of_thread.process = process = _Process()
+    process.factory = lambda: proposer
+    try:
+        yield
+    finally:
+        del _of_thread.process
 
 
 def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
@@ -137,10 +161,10 @@ def lasting_session() -> ClientSession:
 
     The cluster rejects an entry from an expired session, so a transaction would have waited for its lock in vain.
     """
-    session = _process.current()
-    with _process.lock:
-        if _process.session is session and clock.monotonic() - session.used_at > SESSION_TTL / 2e6:
-            session = _process.session = ClientSession(session.proposer)
+    session = _here().current()
+    with _here().lock:
+        if _here().session is session and clock.monotonic() - session.used_at > SESSION_TTL / 2e6:
+            session = _here().session = ClientSession(session.proposer)
     return session
 
 
@@ -152,9 +176,9 @@ def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
     """
     if outcome.status != REFUSED or refusal_of(outcome)[0] != SESSION_EXPIRED:
         return False
-    with _process.lock:
-        if _process.session is session:
-            _process.session = ClientSession(session.proposer)
+    with _here().lock:
+        if _here().session is session:
+            _here().session = ClientSession(session.proposer)
     return True
 
 
@@ -256,7 +280,7 @@ class EntryProposal:
 
     def _submit(self) -> Pending:
         """Propose the entry without waiting for its outcome, opening the session first if necessary."""
-        session = _process.session or _process.current()
+        session = _here().session or _here().current()
         if not session.is_open:
             session.open(self._remaining(), waits_for_progress=self._waits_for_progress)
             if self._waits_for_progress:  # the session may have waited behind a migration
@@ -274,7 +298,7 @@ class EntryProposal:
             return answer
         payload = client_payload(self._kind, session_id, sequence, 0, self._body)
         try:
-            _process.current().proposer.propose([payload], self._remaining(), answer.set)
+            _here().current().proposer.propose([payload], self._remaining(), answer.set)
         except NotProposed as error:
             raise _still_unknown(str(error), proposal_id) from error
         return answer
@@ -297,7 +321,7 @@ class EntryProposal:
             )
         if outcome.status == NOT_PROPOSED:
             raise _still_unknown(refusal_of(outcome)[1], proposal_id)
-        session = _process.session
+        session = _here().session
         if outcome.status != UNKNOWN and session is not None and session.session_id == session_id:
             session.mark_resolved(sequence)
         return outcome
@@ -305,7 +329,7 @@ class EntryProposal:
 
 async def _without_blocking(function: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function that proposes, in a thread if it first has to open the session or connect."""
-    session = _process.session
+    session = _here().session
     if session is not None and session.is_open and not getattr(session.proposer, "may_block", lambda: False)():
         return function(*arguments)
     return await asyncio.to_thread(function, *arguments)
@@ -338,5 +362,5 @@ def parse_proposal_id(proposal_id: str) -> tuple[bytes, int]:
 
 def late_answer(session_id: bytes, sequence: int) -> Outcome | None:
     """Return the outcome, if this process received it after the caller had given up."""
-    session = _process.session
+    session = _here().session
     return session.late.get(sequence) if session is not None and session.session_id == session_id else None

@@ -202,9 +202,10 @@ def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
     return answer
 
 
-# The rounds of the newest proposer. Threads that race to create them may get one each, which costs a request.
-_rounds_of = lru_cache(maxsize=1)(ReadRounds)
-_leased_rounds_of = lru_cache(maxsize=1)(LeasedRounds)
+# The rounds of the process's proposer, and of a command worker that is one of its threads. Threads that race to create
+# them may get one each, which costs a request.
+_rounds_of = lru_cache(maxsize=2)(ReadRounds)
+_leased_rounds_of = lru_cache(maxsize=2)(LeasedRounds)
 # A forked child starts afresh, because the answers to pending requests go to the parent.
 forks.in_child(_rounds_of.cache_clear)
 

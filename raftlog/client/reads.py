@@ -19,11 +19,11 @@ from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
 from django.db.utils import DatabaseError
 
-from raftlog.apply.applying import is_applying
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.port import port_of
 from raftlog.client import propose
+from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.client.read_rounds import current_rounds, not_confirmed
 from raftlog.client.waits import Wait, WaitEvent
@@ -43,10 +43,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 def refuse_inside_transaction(alias: str, what: str) -> None:
     """Raise InsideTransaction in a transaction that keeps reading its old snapshot (rule: contrib apps)."""
-    if is_applying():
+    if in_command.get():
         raise InsideTransaction(
-            f"{what}: a command or hook that is being applied reads the state at its own position in the log and "
-            "cannot wait for later entries. Remove this call"
+            f"{what}: a command already sees every commit, and cannot wait for later ones. Remove this call"
         )
     connection = connections[alias]
     inside = is_inside_transaction(connection) if log_for(alias).is_inline else connection.in_atomic_block

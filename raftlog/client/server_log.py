@@ -31,16 +31,13 @@ class ServerLog(NodeLog):
         return self._primary_rounds.wait(self.timeout).up_to
 
     def read_lease(self) -> None:
-        """Commands write what they have read, so they do not rely on a clock."""
+        """The node's own threads do not rely on a clock."""
 
     def confirm_reads(self, max_age: float) -> None:
         self._rounds.confirm(max_age, self.timeout)
 
     def wake_node(self) -> None:
         """Do nothing, because the caller is a thread of the running node."""
-
-    def require_space(self, log: int, database: int) -> None:
-        """A command is in the log already, so it cannot be refused."""
 
     def _propose(self, kind: int, body: bytes, write_lock: object = None) -> ApplyResult:
         session = self._session

@@ -1,1 +1,5 @@
-"""Commands, from the `@command` decorator to their result, and idempotency keys. Start with decorator.py."""
+"""Commands, from the `@command` decorator to their result, and idempotency keys.
+
+A caller uses decorator.py and propose.py. The leader's worker (node/worker/) uses group.py, which runs each call with
+runner.py and passes its `on_commit()` hooks to hooks.py.
+"""

@@ -1,7 +1,7 @@
-"""Validates a command's arguments against its signature, in the process that proposes it.
+"""Validates a command's arguments against its signature, in the process that proposes it and again in the worker.
 
-This reports mistakes before anything is proposed. Defaults are filled in here too, so every node runs the command with
-the same arguments even if its own code has different defaults.
+A call carries only the arguments that its caller has given. The worker's function supplies the defaults, so a caller
+with the last release's code can call the next release's command.
 """
 
 from __future__ import annotations
@@ -9,14 +9,15 @@ from __future__ import annotations
 import difflib
 import inspect
 import sys
-import typing
 from collections.abc import Callable
 from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
+from raftlog.commands import codec
 from raftlog.commands.codec import CannotEncode
-from raftlog.commands.values import ValueType
+from raftlog.commands.context import CommandContext
+from raftlog.commands.values import Mismatch, ValueType
 from raftlog.exceptions import InvalidArguments
 
 
@@ -43,29 +44,30 @@ def annotated_type(function: Callable[..., Any], what: str, annotation: Any, *, 
 class Arguments:
     """The names, types and defaults of a command's parameters, excluding the context. Thread-safe."""
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], *, takes_context: bool) -> None:
         self._function = function
         parameters = list(signature_of(function).parameters.values())
-        self._check_signature(parameters)
-        self._parameters = {parameter.name: parameter for parameter in parameters[1:]}
+        self._check_signature(parameters, takes_context=takes_context)
+        self._parameters = {parameter.name: parameter for parameter in parameters[takes_context:]}
+        self._required = [name for name, parameter in self._parameters.items() if parameter.default is parameter.empty]
         self.names = frozenset(self._parameters)
         self._types = {
             name: annotated_type(function, repr(name), parameter.annotation, is_optional=parameter.default is None)
             for name, parameter in self._parameters.items()
         }
 
-    def _check_signature(self, parameters: list[inspect.Parameter]) -> None:
+    def _check_signature(self, parameters: list[inspect.Parameter], *, takes_context: bool) -> None:
         where = f"@command {self._function.__module__}.{self._function.__qualname__}"
         if iscoroutinefunction(self._function) or inspect.isgeneratorfunction(self._function):
-            raise TypeError(f"{where} must be a plain function: it runs in the thread that applies the log")
-        if not parameters or parameters[0].kind not in (
-            inspect.Parameter.POSITIONAL_ONLY,
-            inspect.Parameter.POSITIONAL_OR_KEYWORD,
-        ):
-            raise TypeError(f"{where} must take the context first: def {self._function.__name__}(ctx, *, …)")
-        for parameter in parameters[1:]:
+            raise TypeError(f"{where} must be a plain function, because it runs inside atomic()")
+        positional = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+        if takes_context and not (parameters and parameters[0].kind in positional):
+            raise TypeError(f"{where} has takes_context=True: def {self._function.__name__}(context, …)")
+        for parameter in parameters[takes_context:]:
             if parameter.kind not in (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY):
                 raise TypeError(f"{where}: {parameter} is not supported; name each argument")
+            if parameter.annotation in (CommandContext, "CommandContext", "raftlog.CommandContext"):
+                raise TypeError(f"{where}: only the first parameter can be the context, with takes_context=True")
 
     def by_name(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         """Return the arguments of a call by name, which is how the log stores them. Raises InvalidArguments."""
@@ -77,44 +79,43 @@ class Arguments:
             raise InvalidArguments(f"{self._function.__name__}: {error}; it takes {self._described()}") from None
 
     def check(self, command: str, given: dict[str, Any]) -> dict[str, Any]:
-        """Return `given` with defaults filled in. Raises InvalidArguments."""
+        """Return `given` as the function will get it. Raises InvalidArguments."""
         if not given.keys() <= self.names:
             self._refuse_unknown(command, given)
-        complete = {}
-        for name, parameter in self._parameters.items():
-            if name in given:
-                value = given[name]
-            elif parameter.default is not parameter.empty:
-                value = parameter.default
-            else:
+        for name in self._required:
+            if name not in given:
                 raise InvalidArguments(f"{command}: argument {name!r} is missing; it takes {self._described()}")
+        checked = {}
+        for name, value in given.items():
             try:
-                complete[name] = self._types[name].check(value)
+                checked[name] = self._types[name].check(value)
             except CannotEncode as error:
                 raise CannotEncode(f"{command}: argument {name!r}{error.path}", error.reason) from None
-        return complete
+        return checked
 
-    def restore(self, plain: dict[str, Any]) -> dict[str, Any]:
-        """Convert the arguments of an entry to their annotated types. Raises like ValueType.restore()."""
-        return {name: self._types[name].restore(value) for name, value in plain.items()}
+    def without_defaults(self, checked: dict[str, Any]) -> dict[str, Any]:
+        """Leave out the arguments that equal their defaults, so that both ways to make a call have one digest."""
+        return {name: value for name, value in checked.items() if not self._is_default(name, value)}
 
-    def mismatch(self, plain: dict[str, Any]) -> str:
-        """Return why the arguments of an entry were made for another signature, or "". It quotes no value."""
-        if not self._accepts(plain.keys()):
-            return f"does not take the arguments {sorted(plain)}"
+    def _is_default(self, name: str, value: Any) -> bool:
+        try:
+            return name not in self._required and codec.digest(value) == codec.digest(self._parameters[name].default)
+        except CannotEncode:  # a default is never sent, so it may be anything
+            return False
+
+    def receive(self, plain: dict[str, Any]) -> dict[str, Any]:
+        """Convert the arguments of a call to their annotated types. Raises like ValueType.receive()."""
+        if unknown := sorted(plain.keys() - self.names):
+            raise Mismatch(f"does not take the argument {unknown[0]!r}")
+        if missing := [name for name in self._required if name not in plain]:
+            raise Mismatch(f"requires the argument {missing[0]!r}")
+        arguments = {}
         for name, value in plain.items():
-            if not self._types[name].fits(value):
-                return f"has an annotation for {name!r} that the argument does not fit"
-        return ""
-
-    def _accepts(self, names: typing.AbstractSet[str]) -> bool:
-        """Return whether the function can be called with these argument names."""
-        if names == self.names:
-            return True
-        missing = self.names - names
-        return names <= self.names and all(
-            self._parameters[name].default is not inspect.Parameter.empty for name in missing
-        )
+            try:
+                arguments[name] = self._types[name].receive(value)
+            except Mismatch as error:
+                raise Mismatch(f"has an annotation for {name!r} that {error}") from None
+        return arguments
 
     def _refuse_unknown(self, command: str, given: dict[str, Any]) -> None:
         name = sorted(given.keys() - self.names)[0]

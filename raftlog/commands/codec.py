@@ -2,11 +2,10 @@
 
 - Preserved: None, bool, int (-2**63 to 2**64-1), float, str, bytes, datetime, date, time, timedelta, Decimal, UUID.
   A datetime keeps its `ZoneInfo` or fixed offset.
-- Containers: list, tuple, and dict with keys of these types.
+- Containers: list and tuple, and set, frozenset and dict with items or keys of these types.
 - Converted: an Enum member is decoded as its value, and a dataclass as a dict. values.py restores them by annotation.
 
-Everything else is rejected, including sets, whose order differs between nodes. The functions are thread-safe. A
-DecodeError only says what is wrong; apply adds the remedy (runner.py).
+Everything else is rejected. The functions are thread-safe.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import msgspec
 from msgspec.msgpack import Ext
 
-from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
+from raftlog.apply.undecodable import DECODE_ERRORS
 from raftlog.exceptions import InvalidArguments
 
 MIN_INT: Final = -(2**63)
@@ -44,6 +43,8 @@ EXT_PAIRS: Final = 8  # a dict with keys for which msgpack has no type
 EXT_TUPLE: Final = 9
 EXT_DATETIME_ZONED: Final = 10  # in a time zone other than datetime.UTC
 EXT_TYPED_RESULT: Final = 11
+EXT_SET: Final = 12
+EXT_FROZENSET: Final = 13
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 _MICROSECOND: Final = datetime.timedelta(microseconds=1)
@@ -65,7 +66,6 @@ class TypedResult:
     """A result that only the return annotation of its command can restore, such as an Enum member."""
 
     command: str
-    version: int
     value: Any
 
 
@@ -104,19 +104,31 @@ class Keyed(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=
     digest: bytes
 
 
+class Locale(msgspec.Struct, array_like=True, frozen=True):
+    """A caller's language, which is None if translation is off, and its time zone's name or offset in seconds."""
+
+    language: str | None = None
+    time_zone: str | int = "UTC"
+
+
+NO_LOCALE: Final = Locale()
+
+
 class CommandBody(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The body of a COMMAND entry: [name, version, arguments], and `keyed` if it has an idempotency key."""
+    """The body of a COMMAND payload. `keyed` is its idempotency key, if it has one."""
 
     name: str
-    version: int
     arguments: dict[str, Any]
     keyed: Keyed | None = None
+    locale: Locale = NO_LOCALE
 
 
-def encode_command(name: str, version: int, arguments: dict[str, Any], keyed: Keyed | None = None) -> bytes:
+def encode_command(
+    name: str, arguments: dict[str, Any], keyed: Keyed | None = None, locale: Locale = NO_LOCALE
+) -> bytes:
     """See CommandBody."""
-    parts = [name, version, arguments]
-    return encode(parts if keyed is None else [*parts, [keyed.scope, keyed.key, keyed.digest]])
+    key = keyed and [keyed.scope, keyed.key, keyed.digest]
+    return encode([name, arguments, key, [locale.language, locale.time_zone]])
 
 
 def decode_command(body: bytes | memoryview) -> CommandBody:
@@ -125,18 +137,18 @@ def decode_command(body: bytes | memoryview) -> CommandBody:
     return decoded
 
 
-def decode_command_entry(body: bytes | memoryview) -> CommandBody:
-    """Raises MalformedEntry, or InvalidEntry if another host may know a field or a type that this one does not."""
+def name_of_command(body: bytes | memoryview) -> str:
+    """Return the name in a call, even in one of a newer release, or "" if it has none."""
     try:
-        return decode_command(body)
-    except DECODE_ERRORS as error:
-        try:
-            # In every release, a command begins with its name, version and arguments.
-            fields = msgspec.msgpack.decode(body, type=list[msgspec.Raw])
-            msgspec.msgpack.decode(msgspec.msgpack.encode(fields[:3]), type=tuple[str, int, dict[str, msgspec.Raw]])
-        except DECODE_ERRORS as fault:
-            raise undecodable("a command", fault, may_be_newer=False) from error
-        raise undecodable("a command", error, may_be_newer=True) from error
+        return msgspec.msgpack.decode(body, type=_Named).name
+    except DECODE_ERRORS:
+        return ""
+
+
+class _Named(msgspec.Struct, array_like=True):
+    """In every release, a call begins with its name."""
+
+    name: str
 
 
 # Encoding
@@ -209,6 +221,14 @@ def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
     return packed
 
 
+def _pack_set(value: set[Any] | frozenset[Any]) -> _Nested:
+    """The items are sorted, so that equal sets have equal digests."""
+    items = [_pack(item) for item in value]
+    if any(isinstance(item, _Nested | list | dict) for item in items):
+        raise CannotEncode("", "is a set of containers or dataclasses; pass a list")
+    return _Nested(EXT_SET if isinstance(value, set) else EXT_FROZENSET, sorted(items, key=_encoder.encode))
+
+
 def _pack_datetime(value: datetime.datetime) -> Ext:
     zone = value.tzinfo
     if zone is None:
@@ -261,15 +281,13 @@ def _pack_subclass(value: Any) -> Any:
     reason = f"is of type {kind.__module__}.{kind.__qualname__}, which cannot be replicated"
     if hasattr(value, "_meta") and hasattr(value, "pk"):
         reason += "; pass its primary key"
-    elif isinstance(value, (set, frozenset)):
-        reason += " (the order of a set differs between nodes); pass sorted(…)"
     else:
         reason += "; pass str, numbers, list, dict or a dataclass"
     raise CannotEncode("", reason)
 
 
 _PLAIN: Final = frozenset({type(None), bool, float, str, bytes})
-_SUBCLASSED: Final = (int, float, bytes, list, tuple, dict)
+_SUBCLASSED: Final = (int, float, bytes, list, tuple, dict, set, frozenset)
 _PACKERS: Final[dict[type, Any]] = {
     datetime.datetime: _pack_datetime,
     datetime.date: lambda value: Ext(EXT_DATE, value.isoformat().encode()),
@@ -277,7 +295,9 @@ _PACKERS: Final[dict[type, Any]] = {
     datetime.timedelta: _pack_timedelta,
     Decimal: lambda value: Ext(EXT_DECIMAL, str(value).encode()),
     uuid.UUID: lambda value: Ext(EXT_UUID, value.bytes),
-    TypedResult: lambda typed: _Nested(EXT_TYPED_RESULT, [typed.command, typed.version, _pack(typed.value)]),
+    TypedResult: lambda typed: _Nested(EXT_TYPED_RESULT, [typed.command, _pack(typed.value)]),
+    set: _pack_set,
+    frozenset: _pack_set,
     bytearray: bytes,
     memoryview: bytes,
 }
@@ -333,6 +353,8 @@ _UNPACKERS: Final[dict[int, Any]] = {
     EXT_PAIRS: lambda data: dict(decode(data)),
     EXT_TUPLE: lambda data: tuple(decode(data)),
     EXT_DATETIME_ZONED: _unpack_zoned,
+    EXT_SET: lambda data: set(decode(data)),
+    EXT_FROZENSET: lambda data: frozenset(decode(data)),
     EXT_TYPED_RESULT: lambda data: TypedResult(*decode(data)),
 }
 

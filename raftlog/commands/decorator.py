@@ -1,40 +1,43 @@
-"""The `@command` decorator. An application proposes a command, and every node runs it."""
+"""The `@command` decorator. An application proposes a call, and the leader's worker runs it once."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
 from raftlog.commands import propose as proposing
 from raftlog.commands.context import CommandContext
 from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.commands.registry import CommandFunction, Function, registry
+from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, Function, registry
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 class Command(CommandFunction, Generic[P, R]):
-    """A function that runs on every node, as returned by `@command`.
+    """A function that the leader runs in a transaction, as returned by `@command`.
 
-    Use `propose()` to replicate a call. In a unit test or another command, call it directly with a context.
+    Use `propose()` to replicate a call. In a unit test or another command, call it directly.
     """
 
-    def __call__(self, ctx: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return cast("R", self.function(ctx, *args, **kwargs))
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return cast("R", self.function(*args, **kwargs))
 
     def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Replicate a call to this command and return its result.
 
-        Pass the function's arguments without the context. Blocks until a majority has stored the command, for at most
-        `RAFTLOG["PROPOSAL_TIMEOUT"]` seconds, and then until this host has applied it. `IntegrityError`, `DataError`
-        and the exceptions listed in `@command(raises=...)` keep their type, and the listed ones their attributes.
+        Pass the function's arguments, without a context. Blocks until the leader has run the call and a majority has
+        stored its changes, for at most `RAFTLOG["PROPOSAL_TIMEOUT"]` seconds plus any time limit beyond the default,
+        and then until this host has applied them. `IntegrityError`, `DataError` and the exceptions listed in
+        `@command(raises=...)` keep their type, and the listed ones their attributes.
 
         Raises:
             CommandFailed: The function raised any other exception, whose traceback it shows. Its changes
                 were rolled back.
+            CommandTimedOut: The function exceeded its time limit. It is a CommandFailed.
+            CommandCrashed: The function ended the worker's process. It is a CommandFailed.
             NotMigrated: The function uses a missing table or column. Its changes were rolled back.
-            NotProposed: The command never reached the log. It is safe to retry.
+            NotProposed: The call was not run, for example because the leader lacks the command. It is safe to retry.
             OutcomeUnknown: The call timed out and the command may still commit. Pass `error.proposal_id` to
                 `raftlog.outcome()` to find out.
             InvalidArguments: The arguments do not match the signature, or would not arrive as they were sent.
@@ -71,6 +74,13 @@ class Command(CommandFunction, Generic[P, R]):
         return BoundCommand(self, timeout=timeout, proposal_id=proposal_id, key=key)
 
 
+class ContextCommand(Command[P, R]):
+    """A command that is declared with `takes_context=True`. A direct call passes the context first."""
+
+    def __call__(self, context: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
+        return cast("R", self.function(context, *args, **kwargs))
+
+
 class BoundCommand(Generic[P, R]):
     """A command with proposal options. Immutable, and therefore thread-safe."""
 
@@ -88,31 +98,45 @@ class BoundCommand(Generic[P, R]):
 
 
 @overload
-def command(function: Callable[Concatenate[CommandContext, P], R], /) -> Command[P, R]: ...
+def command(function: Callable[P, R], /) -> Command[P, R]: ...
 
 
 @overload
 def command(
     *,
+    takes_context: Literal[False] = False,
     name: str = "",
-    version: int = 1,
     raises: Iterable[type[Exception]] = (),
+    time_limit: float = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
     auto_idempotency_key: bool = True,
-) -> Callable[[Callable[Concatenate[CommandContext, P], R]], Command[P, R]]: ...
+) -> Callable[[Callable[P, R]], Command[P, R]]: ...
+
+
+@overload
+def command(
+    *,
+    takes_context: Literal[True],
+    name: str = "",
+    raises: Iterable[type[Exception]] = (),
+    time_limit: float = DEFAULT_TIME_LIMIT,
+    max_bytes: int | None = None,
+    auto_idempotency_key: bool = True,
+) -> Callable[[Callable[Concatenate[CommandContext, P], R]], ContextCommand[P, R]]: ...
 
 
 def command(function: Function | None = None, /, **options: Any) -> Any:
     """Turn a function into a command. Use it as `@command` or with options, as in `@command(raises=[OutOfStock])`.
 
-    The function takes a `CommandContext` as its first argument and must be deterministic. Its arguments and its
-    result are restored by their annotations, which may name an `Enum` or a dataclass.
+    The function is ordinary Django code, which the leader runs inside `atomic()`. Its arguments and its result are
+    restored by their annotations, which may name an `Enum` or a dataclass.
 
     Other Parameters:
-        name (str): The name in the log, by default `"<app label>.<function>"`. Log entries refer to the function by
-            this name, so set it to the old name before you rename or move the function.
-        version (int): Increase it when the arguments or the effect change. Keep the old version for as long as a log
-            may contain it.
+        takes_context (bool): Whether the function's first parameter is a `CommandContext`.
+        name (str): The name by which the leader finds the function, by default `"<app label>.<function>"`. Set it to
+            the old name if you rename or move the function in a rolling upgrade.
+        time_limit (float): Seconds after which a call is stopped and fails, 3 by default. Other commands wait while it
+            runs, and on SQLite so do all writes.
         raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.
         auto_idempotency_key (bool): Whether `IdempotencyMiddleware` derives a key for each proposal from the request's
@@ -122,13 +146,13 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
         (Command): The command, whose `propose()` has the parameters and return type of the function.
 
     Raises:
-        TypeError: The function is a coroutine or generator function, has no context parameter or takes `*args` or
-            `**kwargs`; an annotation is not supported; an option is invalid; or another command has the same name and
-            version.
+        TypeError: The function is a coroutine or generator function, or takes `*args` or `**kwargs`; an annotation is
+            not supported; an option is invalid; or another command has the same name.
     """
 
     def declare(function: Function) -> Command[..., Any]:
-        declared: Command[..., Any] = Command(function, **options)
+        kind = ContextCommand if options.get("takes_context") else Command
+        declared: Command[..., Any] = kind(function, **options)
         registry.add(declared)
         return declared
 

@@ -23,7 +23,8 @@ from raftlog.apply.failures import MAX_TEXT, message_of, storable
 from raftlog.commands import codec
 
 MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged it
-# Its messages may be lazy or have parameters, so they are stored in a form of their own.
+MAX_MESSAGES_BYTES: Final = 1 << 20  # of a ValidationError, which is useless without them
+# The messages of a ValidationError may be lazy or have parameters, so they are stored in a form of their own.
 _PARTS_OF_VALIDATION_ERROR: Final = {"error_dict", "error_list", "message", "code", "params"}
 _COLLECTIONS: Final[dict[str, type]] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
 
@@ -35,7 +36,9 @@ def encode_state(error: BaseException) -> bytes:
     attributes = _attributes_of(error)
     if isinstance(error, ValidationError):
         attributes = {name: value for name, value in attributes.items() if name not in _PARTS_OF_VALIDATION_ERROR}
-        arguments = [_try_to_encode(error, MAX_STATE_BYTES)]
+        arguments = [_try_to_encode(error, MAX_STATE_BYTES) or _try_to_shorten(error)]
+    elif isinstance(error, ExceptionGroup):  # its members have no declared class, so they become text
+        arguments = [_try_to_encode(value, MAX_STATE_BYTES) for value in (error.message, _members_as_text(error))]
     else:
         given = _builtin_base(type(error)).__reduce__(error)[1]  # unlike `args`, it has the file name of an OSError
         arguments = [_try_to_encode(value, MAX_STATE_BYTES // len(given)) for value in given]
@@ -50,6 +53,28 @@ def encode_state(error: BaseException) -> bytes:
     return codec.encode([_path_of(type(error)), arguments, kept])
 
 
+def _try_to_shorten(error: ValidationError) -> bytes | None:
+    try:
+        return _try_to_encode(_shortened(error), MAX_MESSAGES_BYTES)
+    except Exception:  # noqa: BLE001  (a message may not fit its parameters)
+        return None
+
+
+def _shortened(error: ValidationError) -> ValidationError:
+    """Return a copy without parameters and with shorter messages, because both may quote a visitor's input."""
+
+    def shorten(errors: list[ValidationError]) -> list[ValidationError]:
+        return [ValidationError(each.messages[0][:MAX_TEXT], each.code) for each in errors]
+
+    if hasattr(error, "error_dict"):
+        return ValidationError({field: shorten(errors) for field, errors in error.error_dict.items()})
+    return shorten([error])[0] if hasattr(error, "message") else ValidationError(shorten(error.error_list))
+
+
+def _members_as_text(group: ExceptionGroup[Exception]) -> list[str]:
+    return [storable(f"{type(each).__name__}: {message_of(each)}"[:MAX_TEXT]) for each in group.exceptions]
+
+
 def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     """Return the exception that encode_state() was given, which is an instance of `declared`.
 
@@ -60,8 +85,7 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
         kind = declared if path == _path_of(declared) else _find_class(path, declared)
         error = _new_exception(kind, [_build(codec.decode(each)) for each in arguments])
     except (LookupError, TypeError, ValueError):
-        error = declared.__new__(declared)
-        error.args = (text,)
+        error = _with_text_only(declared, text)
     for name, encoded in attributes.items():
         try:
             object.__setattr__(error, name, _build(codec.decode(encoded)))
@@ -70,7 +94,18 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     return error
 
 
+def _with_text_only(kind: type[Exception], text: str) -> Exception:
+    if issubclass(kind, ExceptionGroup):
+        return _new_exception(kind, [text, [text]])
+    error = kind.__new__(kind)
+    error.args = (text,)
+    return error
+
+
 def _new_exception(kind: Any, arguments: list[Any]) -> Exception:
+    if issubclass(kind, ExceptionGroup):
+        message, members = arguments
+        arguments = [message, [Exception(text) for text in members]]
     base: Any = ValidationError if issubclass(kind, ValidationError) else _builtin_base(kind)
     error: Exception = base.__new__(kind, *arguments)
     base.__init__(error, *arguments)

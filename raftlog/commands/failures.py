@@ -9,30 +9,39 @@ import inspect
 import logging
 import traceback
 from collections.abc import Callable, Iterable
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Protocol
 
 import msgspec
-from django.db import DatabaseError, DataError, IntegrityError, InterfaceError
+from django.db import DataError, IntegrityError
 from msgspec.structs import replace
 
 from raftlog.apply.failures import Failure, describe_failure, read_failure, storable, type_name
 from raftlog.commands.exception_state import encode_state, rebuild
 from raftlog.conf import load_settings
-from raftlog.exceptions import ApplyStopped, CommandFailed, IdempotencyKeyReused, NotMigrated
+from raftlog.exceptions import (
+    CommandCrashed,
+    CommandFailed,
+    CommandNotSupported,
+    CommandTimedOut,
+    IdempotencyKeyReused,
+    NotMigrated,
+)
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.program import migrate_command, reword
 
-logger = logging.getLogger("raftlog.apply")
+logger = logging.getLogger("raftlog.commands")
 
-# Declaring one of these would turn a problem on this node into the command's result.
-NOT_DECLARABLE: Final = (MemoryError, RecursionError, ApplyStopped, InterfaceError)
 MAX_TRACEBACK: Final = 8_000  # characters that are kept from the end of a traceback
 
 # These keep their type without being declared.
 _KEPT: Final[dict[str, type[Exception]]] = {
-    type_name(kind): kind for kind in (IntegrityError, DataError, IdempotencyKeyReused, NotMigrated)
+    type_name(kind): kind
+    for kind in (IntegrityError, DataError, IdempotencyKeyReused, NotMigrated, CommandNotSupported)
 }
+# The failures of a call whose worker has ended.
+_STOPPED: Final = {type_name(kind): kind for kind in (CommandTimedOut, CommandCrashed)}
 # Exceptions that commands declare, by the name under which they are recorded.
 # Only declare() adds to it, at import time. Any thread may read it without a lock.
 _declared: dict[str, type[Exception]] = {}
@@ -58,40 +67,40 @@ def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exceptio
     for kind in declared:
         if not isinstance(kind, type) or not issubclass(kind, Exception):
             raise TypeError(f"{where}: raises=[…] must list subclasses of Exception, not {kind!r}")
-        is_database = issubclass(kind, DatabaseError) and not issubclass(kind, (IntegrityError, DataError))
-        if is_database or issubclass(kind, NOT_DECLARABLE) or kind is Exception:
-            raise TypeError(
-                f"{where}: {kind.__qualname__} cannot be declared, because it may occur on one node only. "
-                "Remove it from raises=[…]"
-            )
         _declared[type_name(kind)] = kind
     return declared
 
 
-def report_failure(command: FailedCommand, index: int, error: BaseException) -> bytes:
-    """Return the result of the command at `index`, which has raised `error`. An unexpected error is also logged."""
+def describe(command: FailedCommand, error: BaseException) -> tuple[bytes, Callable[[], None] | None]:
+    """Return the result of a call that has raised `error`, and a function that logs an unexpected error."""
     if isinstance(error, command.raises):
-        return encode_failure(error, command.raises)
+        return encode_failure(error, command.raises), None
     failure = describe_failure(error, command.raises)
     frames = _frames_from(command.function, error.__traceback__)
     if frames is not None:
         text = "".join(traceback.format_exception(type(error), error, frames))
         failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
-    if failure.name not in _KEPT:
-        # The exception's message is left out, because it may quote an argument or a row (rule: secrets).
-        logger.error(
-            "the command %r of entry %d raised %s and was rolled back. Fix it, or list the exception in raises=[…]\n%s",
-            command.name,
-            index,
-            failure.name,
-            "".join(traceback.format_tb(frames)).rstrip(),
-            extra=log_fields("command_failed", index=index, about=command.name, reason=failure.name),
-        )
-    return msgspec.msgpack.encode(failure)
+    if failure.name in _KEPT:
+        return msgspec.msgpack.encode(failure), None
+    # The exception's message is left out, because it may quote an argument or a row (rule: secrets).
+    what = f"raised {failure.name} and was rolled back. Fix it, or list the exception in raises=[…]"
+    stack = "".join(traceback.format_tb(frames))
+    return msgspec.msgpack.encode(failure), partial(_log, command.name, failure.name, what, stack)
+
+
+def report_stopped(name: str, kind: type[CommandFailed], what: str, stack: str) -> bytes:
+    """Log that the worker has ended during a call of the command `name`, and return the call's result."""
+    _log(name, type_name(kind), what, stack)
+    return msgspec.msgpack.encode(Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:]))
+
+
+def _log(name: str, reason: str, what: str, stack: str) -> None:
+    fields = log_fields("command_failed", about=name, reason=reason)
+    logger.error("the command %r %s\n%s", name, what, stack.rstrip(), extra=fields)
 
 
 def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> TracebackType | None:
-    """Skip raftlog's own frames, which depend on how the node has batched the entry. None: `function` did not raise."""
+    """Skip raftlog's own frames. Returns None if `function` did not raise the exception."""
     codes = {getattr(each, "__code__", None) for each in (function, inspect.unwrap(function))}
     while frames is not None and frames.tb_frame.f_code not in codes:
         frames = frames.tb_next
@@ -111,7 +120,7 @@ def decode_failure(result: bytes) -> Exception:
     failure = read_failure(result)
     error = _exception_for(failure)
     if failure.traceback:
-        error.__cause__ = CommandTraceback(f"the command's function raised it here:\n{failure.traceback.rstrip()}")
+        error.__cause__ = CommandTraceback(f"the command's function was here:\n{failure.traceback.rstrip()}")
     return error
 
 
@@ -120,7 +129,7 @@ def _exception_for(failure: Failure) -> Exception:
         return rebuild(_declared[failure.name], failure.state, failure.text)
     kind = _KEPT.get(failure.name)
     if kind is None:
-        return CommandFailed(failure.name, failure.text, failure.traceback)
+        return _STOPPED.get(failure.name, CommandFailed)(failure.name, failure.text, failure.traceback)
     if kind is NotMigrated:  # the advice depends on the caller's settings, so it is not part of the result
         return NotMigrated(reword(f"{failure.text}; run `{migrate_command(load_settings().database)}`"))
     return kind(failure.text)

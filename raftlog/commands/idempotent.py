@@ -18,7 +18,6 @@ from typing import Any, Final, ParamSpec, TypeVar
 from asgiref.sync import iscoroutinefunction
 from django.db import DatabaseError, IntegrityError, connections, transaction
 
-from raftlog.apply.applying import is_applying
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.client import effects, propose
 from raftlog.client.retry import retry_on_conflict
@@ -27,7 +26,7 @@ from raftlog.commands.arguments import signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.registry import MAX_RESULT_BYTES
 from raftlog.commands.values import ValueType
-from raftlog.exceptions import InsideTransaction, InvalidArguments, ProposalError
+from raftlog.exceptions import InvalidArguments, ProposalError
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 from raftlog.utils import clock
 
@@ -91,9 +90,7 @@ class Request:
                 f"{MAX_RESULT_BYTES}. Record a primary key instead"
             )
         try:
-            idempotency.record(
-                self._alias, self._keyed, self._before, index=0, log_time=self._log_time, result=self._recorded
-            )
+            idempotency.record(self._alias, self._keyed, self._before, log_time=self._log_time, result=self._recorded)
         except TransactionConflict:
             raise
         except IntegrityError as error:
@@ -140,7 +137,6 @@ class idempotent:
     Raises:
         IdempotencyKeyReused: The key was used with a different fingerprint or for a command.
         InvalidArguments: The key, fingerprint or result is too long or cannot be encoded.
-        InsideTransaction: Used inside a command. Give the key to `with_options()` instead.
         TransactionConflict: The transaction conflicted. Any other error of a commit can occur too.
         TypeError: The decorated function is a coroutine function, or the object was entered twice.
     """
@@ -215,11 +211,6 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Reques
     """Run the transaction of idempotent() on the database `alias`."""
     from raftlog.commands import idempotency
 
-    if is_applying():
-        raise InsideTransaction(
-            "idempotent() cannot be used inside a command. Pass the key when you propose the command: "
-            "with_options(idempotency_key=…)"
-        )
     request = Request(name, fingerprint, alias)
     is_outermost = not is_inside_transaction(connections[alias])
     has_begun = False  # a context manager cannot skip its block
@@ -233,7 +224,7 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Reques
         if not (has_begun and is_outermost and request._find()):
             raise
     request._decode_result()
-    if is_outermost and not request.is_repeat and request._keyed.digest[0] < 256 // idempotency.FORGET_EVERY:
+    if is_outermost and not request.is_repeat and idempotency.is_expiry_due(request._keyed):
         _forget_expired(alias)
 
 

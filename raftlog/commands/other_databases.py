@@ -1,35 +1,53 @@
-"""Keeps a command from using any database but the replicated one (rule: apply results).
+"""Keeps a command from writing to any database but the replicated one (rule: commands run once).
 
-Every node runs a command, so it would write to a shared database once for each of them. Whatever it read there could
-differ between the nodes, and so could an outage, after which the replicated databases would differ too.
+A function runs again if its transaction is rolled back, for example in a failover. A write to another database would
+then be made twice, or remain although the call has failed.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, NoReturn
+from typing import Any, Final
 
 from django.db import NotSupportedError, connections
 
+# Queries, and what Django sends to connect and for atomic(). Anything else counts as a write.
+_READS: Final = re.compile(
+    r"""(?: [\s(] | --[^\n]*\n | /\*.*?\*/ )*+
+    (?: SELECT | VALUES | SHOW | EXPLAIN | SET | PRAGMA | BEGIN | SAVEPOINT | RELEASE | ROLLBACK
+      | WITH (?! .* \b(?: INSERT | UPDATE | DELETE | MERGE | REPLACE\s+INTO )\b )
+    )\b""",
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+)
+
 
 @contextlib.contextmanager
-def other_databases_refused(alias: str) -> Iterator[None]:
-    """Make this thread's use of any alias but `alias` raise NotSupportedError, before a connection is attempted."""
-    others: list[Any] = [connections[name] for name in connections if name != alias]
-    for connection in others:
-        connection.ensure_connection = partial(_refuse, connection.alias, alias)
-    try:
+def other_databases_read_only(alias: str) -> Iterator[None]:
+    """Make this thread's writes to any alias but `alias` raise NotSupportedError.
+
+    Their on_commit() waits for the commit on `alias`. Otherwise a hook would run at once if the default is another.
+    """
+    with contextlib.ExitStack() as stack:
+        for name in connections:
+            if name != alias:
+                other: Any = connections[name]
+                stack.enter_context(other.execute_wrapper(partial(_refuse_write, alias)))
+                other.on_commit = connections[alias].on_commit
+                stack.callback(delattr, other, "on_commit")
+                # In a test, the caller shares the connection, and a refused write must not break its transaction.
+                stack.callback(setattr, other, "needs_rollback", other.needs_rollback)
         yield
-    finally:
-        for connection in others:
-            del connection.ensure_connection
 
 
-def _refuse(other: str, replicated: str) -> NoReturn:
-    raise NotSupportedError(
-        f"a command can only use the replicated database {replicated!r}, but this one uses {other!r}. Pass what it "
-        f"needs as arguments, write there from ctx.on_leader(), and call atomic() and on_commit() with "
-        f"using={replicated!r}"
-    )
+def _refuse_write(
+    replicated: str, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]
+) -> Any:
+    if not (isinstance(sql, str) and _READS.match(sql)):
+        raise NotSupportedError(
+            f"a command can only write to the replicated database {replicated!r}, because it may be run again, but "
+            f"this one writes to {context['connection'].alias!r}. Do that in transaction.on_commit()"
+        )
+    return execute(sql, params, many, context)

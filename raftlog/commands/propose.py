@@ -10,15 +10,16 @@ from typing import Any
 from asgiref.sync import sync_to_async
 from django.db import connections
 
-from raftlog.apply.applying import is_applying
 from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.introspection import is_inside_transaction
+from raftlog.apply.port import BackendPort
 from raftlog.client import effects
+from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.idempotency_key import IdempotencyName, next_key
-from raftlog.commands.registry import CommandFunction, decode_result
+from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.utils import forks
@@ -50,7 +51,9 @@ def _entry(
     alias, default_timeout, max_bytes, *_ = limits()
     refuse_inside_transaction(alias, command.name)
     body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
-    seconds = default_timeout if timeout is None else timeout
+    seconds = timeout
+    if seconds is None:
+        seconds = min(default_timeout + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
     if not 0 < seconds <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
     return EntryProposal(body, seconds, waits_for_progress=timeout is None)
@@ -58,12 +61,17 @@ def _entry(
 
 def refuse_inside_transaction(alias: str, name: str) -> None:
     """Raise InsideTransaction if proposing would deadlock the caller."""
-    if is_applying():
+    if in_command.get():
         raise InsideTransaction(
-            f"{name}: a command cannot propose another command, which could only be applied after it. "
-            "Call the other command directly: other(ctx, …)"
+            f"{name}: a command cannot propose another command, which could only run after it. Call the other command "
+            "directly, or propose it in transaction.on_commit()"
         )
     connection = connections[alias]
+    if isinstance(connection, BackendPort) and connection.holds_write_lock():
+        raise InsideTransaction(
+            f"{name}: this thread's migration holds the write lock, which the command would wait for. Call the "
+            "function directly, or propose it after the migration"
+        )
     if connection.in_atomic_block if inline_proposer() is None else is_inside_transaction(connection):
         raise InsideTransaction(
             f"{name}: this thread has an open transaction on DATABASES[{alias!r}], which would block the proposal. "

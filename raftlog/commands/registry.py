@@ -1,4 +1,4 @@
-"""The registry of functions that log entries can call, by name and version.
+"""The registry of the functions that can be called as commands, by name.
 
 `@command` in commands/decorator.py registers them and adds `propose()`.
 """
@@ -17,36 +17,45 @@ from django.utils.module_loading import autodiscover_modules
 from raftlog.commands import codec, failures
 from raftlog.commands.arguments import Arguments, annotated_type, signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.locale import current_locale
 from raftlog.commands.values import needs_annotation
 from raftlog.exceptions import PayloadTooLarge
 
-MAX_RESULT_BYTES: Final = 1 << 20  # not a setting, because it affects apply results
+MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged it
+# Seconds. It is below SQLite's default `timeout`, so that a write outlasts a command that never ends.
+DEFAULT_TIME_LIMIT: Final = 3.0
+MAX_TIME_LIMIT: Final = 3_600.0
 
 Function = Callable[..., Any]
 
 
 class CommandFunction:
-    """A function that runs on every node, with the name and version that identify it in the log."""
+    """A function that the leader's worker runs, with the name that identifies it in a call."""
 
     def __init__(
         self,
         function: Function,
         *,
+        takes_context: bool = False,
         name: str = "",
-        version: int = 1,
         raises: Iterable[type[Exception]] = (),
+        time_limit: float = DEFAULT_TIME_LIMIT,
         max_bytes: int | None = None,
         auto_idempotency_key: bool = True,
     ) -> None:
-        if not isinstance(version, int) or version < 1:
-            raise TypeError(f"@command {function.__qualname__}: version must be an integer from 1, not {version!r}")
+        if not isinstance(time_limit, int | float) or not 0 < time_limit <= MAX_TIME_LIMIT:
+            raise TypeError(
+                f"@command {function.__qualname__}: time_limit is {time_limit!r}; it must be above 0 and at most "
+                f"{MAX_TIME_LIMIT:g} seconds"
+            )
         self.function = function
-        self.version = version
+        self.takes_context = takes_context
+        self.time_limit = time_limit
         # The size limit of the encoded body, or None for RAFTLOG["MAX_COMMAND_BYTES"].
         self.max_bytes = max_bytes
         # Whether IdempotencyMiddleware derives a key for it from the request's key (see numbered_keys()).
         self.auto_idempotency_key = auto_idempotency_key
-        self.arguments = Arguments(function)
+        self.arguments = Arguments(function, takes_context=takes_context)
         self.result_type = annotated_type(function, "the result", signature_of(function).return_annotation)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
         self._name = name  # the only mutable field: if "", `name` fills it in, with the same value in any thread
@@ -61,16 +70,16 @@ class CommandFunction:
         return self._name
 
     def __repr__(self) -> str:
-        return f"<Command {self.__module__}.{self.function.__qualname__} version {self.version}>"
+        return f"<Command {self.__module__}.{self.function.__qualname__}>"
 
     def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
-        """Return the body of an entry. `max_bytes` applies unless the command has its own limit.
+        """Return the body of a call, with this thread's language and time zone.
 
-        Raises InvalidArguments, PayloadTooLarge.
+        `max_bytes` applies unless the command has its own limit. Raises InvalidArguments, PayloadTooLarge.
         """
-        complete = self.arguments.check(self.name, arguments)
-        keyed = key.asking("command", self.name, complete) if key is not None else None
-        body = codec.encode_command(self.name, self.version, complete, keyed)
+        checked = self.arguments.check(self.name, arguments)
+        keyed = key.asking("command", self.name, self.arguments.without_defaults(checked)) if key is not None else None
+        body = codec.encode_command(self.name, checked, keyed, current_locale())
         limit = self.max_bytes or max_bytes
         if len(body) > limit:
             raise PayloadTooLarge(
@@ -87,23 +96,23 @@ class CommandFunction:
             raise TypeError(f"{self.name} returned a value that cannot be replicated: {error}") from None
         encoded = codec.encode(value)
         if needs_annotation(value, encoded):  # outcome() gets the result without being told the command
-            encoded = codec.encode(codec.TypedResult(self.name, self.version, value))
+            encoded = codec.encode(codec.TypedResult(self.name, value))
         if len(encoded) > MAX_RESULT_BYTES:
             raise ValueError(f"{self.name} returned {len(encoded)} bytes, the limit is {MAX_RESULT_BYTES}; return less")
         return encoded
 
 
 class Registry:
-    """All commands of a process, by name and version. Thread-safe."""
+    """All commands of a process, by name. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # held to change either field, but not to read them
-        self._commands: dict[tuple[str, int], CommandFunction] = {}
+        self._commands: dict[str, CommandFunction] = {}
         # Commands declared before the app registry was ready, whose default names are not known yet.
         self._unnamed: list[CommandFunction] = []
 
     def add(self, command: CommandFunction) -> None:
-        """Raises TypeError if another function has the same name and version."""
+        """Raises TypeError if another function has the same name."""
         with self._lock:
             self._unnamed.append(command)
         if apps.apps_ready:
@@ -113,15 +122,15 @@ class Registry:
         """For tests."""
         self._name_all()
         with self._lock:
-            self._commands.pop((command.name, command.version), None)
+            self._commands.pop(command.name, None)
 
-    def get(self, name: str, version: int) -> CommandFunction | None:
+    def get(self, name: str) -> CommandFunction | None:
         if self._unnamed:
             self._name_all()
-        return self._commands.get((name, version))
+        return self._commands.get(name)
 
-    def known(self) -> list[tuple[str, int]]:
-        """Return the sorted (name, version) pairs of the commands that this process can apply."""
+    def known(self) -> list[str]:
+        """Return the sorted names of the commands that this process has."""
         self._name_all()
         return sorted(self._commands)
 
@@ -129,12 +138,12 @@ class Registry:
         with self._lock:
             while self._unnamed:
                 command = self._unnamed[-1]
-                other = self._commands.setdefault((command.name, command.version), command)
+                other = self._commands.setdefault(command.name, command)
                 self._unnamed.pop()  # last, so that get() always finds the command in one of the two fields
                 if other is not command:
                     raise TypeError(
-                        f"the command {command.name!r} version {command.version} is declared twice: by {other!r} and "
-                        f"by {command!r}; rename one, or give it @command(name=…) or @command(version=…)"
+                        f"the command {command.name!r} is declared twice: by {other!r} and by {command!r}; rename one, "
+                        "or give it @command(name=…)"
                     )
 
 
@@ -146,8 +155,8 @@ def decode_result(encoded: bytes) -> Any:
     result = codec.decode(encoded)
     if not isinstance(result, codec.TypedResult):
         return result
-    committed = f"the command {result.command!r} version {result.version} has committed, but"
-    command = registry.get(result.command, result.version)
+    committed = f"the command {result.command!r} has committed, but"
+    command = registry.get(result.command)
     if command is None:
         raise TypeError(f"{committed} this process lacks the code that describes its result. Do not repeat the call")
     try:

@@ -1,152 +1,174 @@
-"""Looks up and runs a command's function in the apply thread. Its return value or exception becomes the result."""
+"""Runs one call of a command, in a savepoint. Whatever the function returns or raises becomes the call's result.
+
+The worker (group.py) and a project's tests (testing/inline.py) both use this.
+"""
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+import decimal
+import os
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from functools import partial
+from typing import Any, Final, NamedTuple
 
-from django.db import IntegrityError, transaction
-from django.db.utils import Error as DjangoDatabaseError
+import msgspec
+from django.db import DatabaseError, connections, transaction
 
-from raftlog.apply.applying import applying
-from raftlog.apply.batch import Entry
-from raftlog.apply.connection import ApplyConnection
-from raftlog.apply.dispatch import CommandRun
-from raftlog.apply.failures import Blame, blame, is_refusal, lacks_schema
-from raftlog.apply.metadata.sessions import Result
-from raftlog.apply.metadata.tables import IdempotencyKey, require_table
-from raftlog.apply.modes import Mode, RetryBatch
-from raftlog.apply.transactions.results import Unexplained
-from raftlog.commands import codec, idempotency
-from raftlog.commands.codec import CommandBody
+from raftlog.apply.failures import lacks_schema
+from raftlog.client.in_command import in_command
+from raftlog.commands import codec, failures, idempotency
+from raftlog.commands.codec import CommandBody, Locale
 from raftlog.commands.context import CommandContext
-from raftlog.commands.failures import encode_failure, report_failure
-from raftlog.commands.other_databases import other_databases_refused
-from raftlog.commands.registry import CommandFunction, Registry, registry
-from raftlog.exceptions import ApplyStopped, InvalidEntry, MalformedEntry, NotMigrated, UnknownEntry
-from raftlog.raft.consensus.entries import HEADER_BYTES
+from raftlog.commands.hooks import Hook
+from raftlog.commands.locale import activated
+from raftlog.commands.other_databases import other_databases_read_only
+from raftlog.commands.registry import CommandFunction, Registry
+from raftlog.commands.values import Mismatch
+from raftlog.exceptions import CommandNotSupported, NotMigrated
 from raftlog.raft.server.ports import APPLIED, FAILED
 
-
-class Runner:
-    """Runs the commands of a registry for the state machine. Implements apply.dispatch.CommandRunner."""
-
-    def __init__(self, commands: Registry = registry) -> None:
-        self._commands = commands
-
-    def run(self, database: ApplyConnection, entry: Entry, mode: Mode, rejected_with: Exception | None) -> CommandRun:
-        try:
-            command, body = find_command(self._commands, entry)
-        except MalformedEntry as error:
-            return CommandRun(_malformed(entry, error), None, None)
-        context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=command.name)
-        applying.command, cause = context, None
-        try:
-            if rejected_with is not None:
-                raise rejected_with
-            with nullcontext() if mode is Mode.TOGETHER else transaction.atomic(using=database.alias):
-                result = run(database.alias, command, context, body)
-                database.check_command(entry.index, mode)
-        except BaseException as error:  # noqa: BLE001  (judge() records it, or raises)
-            result, cause = judge(database, command, entry, mode, error)
-            context.effects.clear()
-        finally:
-            applying.command = None
-        return CommandRun(result, cause, context)
-
-    def failure_if_malformed(self, entry: Entry) -> Result | None:
-        try:
-            codec.decode_command_entry(memoryview(entry.payload)[HEADER_BYTES:])
-        except MalformedEntry as error:
-            return _malformed(entry, error)
-        except InvalidEntry:
-            pass  # a newer release may understand it, and only the host that runs it has to
-        return None
+_INCOMPLETE: Final = (
+    "the command caught a database error outside its own atomic() block, or called set_rollback(), so its changes were "
+    "rolled back. Wrap the statement in atomic(), or raise an exception"
+)
+_CLOSED: Final = "the command closed its database connection, which it shares with other calls. Remove close()"
+_UNBALANCED: Final = (
+    "the command has ended inside an atomic() block of its own, so it was rolled back. Finish or close each generator "
+    "that yields inside atomic()"
+)
+_OTHER_RELEASE: Final = "Nothing was done. Try again once the leader runs the same release as this host"
 
 
-def _malformed(entry: Entry, error: MalformedEntry) -> Result:
-    return Result(FAILED, entry.index, encode_failure(error))
+class Interrupted(BaseException):
+    """Ends a call without a result, because its process is about to exit."""
 
 
-def find_command(commands: Registry, entry: Entry) -> tuple[CommandFunction, CommandBody]:
-    """The function that an entry names, and the body of the entry. Raises UnknownEntry, MalformedEntry."""
+class UnbalancedAtomic(transaction.TransactionManagementError):
+    """A call has left an atomic() block open, or has left one that it did not enter. Its connection is unusable."""
+
+
+class Ended(NamedTuple):
+    """How a call has ended. `hooks` are to run once its transaction has committed."""
+
+    status: int  # APPLIED or FAILED
+    result: bytes
+    hooks: list[Hook]
+    error: BaseException | None = None
+
+
+def find_command(commands: Registry, encoded: bytes) -> tuple[CommandFunction, CommandBody]:
+    """Return the function that a call names, and the decoded call. Raises CommandNotSupported."""
     try:
-        body = codec.decode_command_entry(memoryview(entry.payload)[HEADER_BYTES:])
-    except MalformedEntry:
-        raise
-    except InvalidEntry as error:
-        raise UnknownEntry(f"entry {entry.index}: {error}, and restart the node") from error
-    name, version = body.name, body.version
-    command = commands.get(name, version)
+        body = codec.decode_command(encoded)
+    except msgspec.DecodeError as error:
+        raise CommandNotSupported(f"the leader cannot decode the call: {error}. {_OTHER_RELEASE}") from None
+    command = commands.get(body.name)
     if command is None:
-        known = [v for n, v in commands.known() if n == name]
-        have = f"it knows version {', '.join(map(str, known))}" if known else "it knows none of that name"
-        raise UnknownEntry(
-            f"entry {entry.index} is the command {name!r} version {version}, which this node does not know: {have}. "
-            "Install the code that defines it and restart the node"
-        )
-    if mismatch := command.arguments.mismatch(body.arguments):
-        raise UnknownEntry(
-            f"entry {entry.index}: {command!r} {mismatch}. The process that proposed it runs different code. Increase "
-            "@command(version=…) with each change"
+        raise CommandNotSupported(
+            f"the leader has no command {body.name!r}. {_OTHER_RELEASE}, and define commands in an app's commands.py"
         )
     return command, body
 
 
-def run(alias: str, command: CommandFunction, context: CommandContext, body: CommandBody) -> Result:
-    """Run the command unless it already ran under the same idempotency key. The function's exceptions propagate."""
-    keyed = body.keyed
-    recorded = None
-    if keyed is not None:
-        require_table(IdempotencyKey, "idempotency keys", alias)
-        recorded = idempotency.find(alias, keyed, context.log_time)
-        if recorded is not None and not recorded.has_expired:
-            return Result(APPLIED, recorded.at, recorded.result)
-    with other_databases_refused(alias):
-        value = command.function(context, **command.arguments.restore(body.arguments))
-    encoded = command.encode_result(value)
-    if keyed is not None:
-        idempotency.record_command(alias, keyed, recorded, context.index, context.log_time, encoded)
-    return Result(APPLIED, context.index, encoded)
+def run_call(
+    alias: str, command: CommandFunction, body: CommandBody, context: CommandContext, check_changes: Callable[[], None]
+) -> Ended:
+    """Run a call inside atomic(). Raises only Interrupted.
 
-
-def judge(
-    database: ApplyConnection, command: CommandFunction, entry: Entry, mode: Mode, error: BaseException
-) -> tuple[Result, Unexplained | None]:
-    """Return the failure to record for a command that raised `error`.
-
-    Its changes have already been rolled back, except in Mode.TOGETHER. The second value is set if the failure may be
-    specific to this host, in which case a majority has to confirm it.
-
-    Raises:
-        RetryBatch: The failure can only be classified in another mode.
-        ApplyStopped: Only this node is unable to run the command.
-        A database error: The database is unavailable, or a trigger has rolled back the transaction.
+    Args:
+        check_changes: Called after the function has returned. It raises the error of a deferred constraint.
     """
-    failure = database.failure
-    if failure is not None:  # it counts even if the command caught it
-        if isinstance(failure, IntegrityError) or not is_refusal(failure):
-            raise failure  # with its own cause, which tells what kind of failure it is
-        error, database.failure = failure, None  # the next entry of the transaction must not be blamed for it
-    at_fault = blame(error, command.raises, database.driver_error)
-    text = f"command {command.name!r}: {type(error).__name__}: {error}"
-    if at_fault is Blame.INFRASTRUCTURE:
-        if isinstance(error, DjangoDatabaseError):
-            raise error
-        raise DjangoDatabaseError(f"{type(error).__name__}: {error}") from error
-    if mode is Mode.TOGETHER:
-        raise RetryBatch(Mode.GUARDED) from error
-    if isinstance(error, RetryBatch):
-        raise error
-    if at_fault is Blame.NODE:
-        raise ApplyStopped(f"entry {entry.index}, {text}. Fix this on this host and restart the node") from error
-    if failure is not None and lacks_schema(failure):  # the migration is a later entry, so apply cannot wait for it
-        error = not_migrated(command, failure)
-    cause = Unexplained("", None, text, is_refusal=True) if at_fault is Blame.UNCERTAIN else None
-    return Result(FAILED, entry.index, report_failure(command, entry.index, error)), cause
+    connection: Any = connections[alias]
+    first_hook = len(connection.run_on_commit)
+    try:
+        with transaction.atomic(using=alias):
+            with _own_blocks_only(connection):
+                result = _new_context().run(_call, alias, command, body, context)
+            if connection.closed_in_transaction or connection.needs_rollback:
+                raise transaction.TransactionManagementError(
+                    _CLOSED if connection.closed_in_transaction else _INCOMPLETE
+                )
+            check_changes()
+            hooks = [partial(_run_hook, hook, body.locale) for _, hook, _ in connection.run_on_commit[first_hook:]]
+            del connection.run_on_commit[first_hook:]
+    except Interrupted:
+        raise
+    except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
+        return failed(command, error)
+    return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks])
 
 
-def not_migrated(command: CommandFunction, error: BaseException) -> NotMigrated:
-    """Return the failure of a command whose statement has raised `error` for lack of a table or column."""
-    return NotMigrated(
-        f"the command {command.name!r} uses a table or column that is missing from the replicated database: {error}"
-    )
+def failed(command: CommandFunction, error: BaseException) -> Ended:
+    """Return the end of a call whose function or commit has raised `error`."""
+    reported = error
+    if isinstance(error, DatabaseError) and lacks_schema(error):
+        reported = NotMigrated(
+            f"the command {command.name!r} uses a table or column that is missing from the replicated database: {error}"
+        )
+    result, log = failures.describe(command, reported)
+    return Ended(FAILED, result, [Hook(command.name, log)] if log else [], error)
+
+
+def _new_context() -> Context:
+    """Return a context in which a call leaves no variable behind. It has the rounding that the settings have chosen."""
+    context = Context()
+    context.run(decimal.setcontext, decimal.getcontext().copy())
+    return context
+
+
+@contextmanager
+def _own_blocks_only(connection: Any) -> Iterator[None]:
+    """Raise UnbalancedAtomic unless the body leaves as many atomic() blocks as it enters.
+
+    Django keeps the blocks on a stack, so the end of a call or a group would otherwise end the wrong one.
+    """
+    blocks = list(connection.atomic_blocks)
+    try:
+        yield
+    except Interrupted:
+        raise
+    except BaseException as error:
+        if connection.atomic_blocks != blocks:
+            traceback.clear_frames(error.__traceback__)  # this closes a generator that is suspended inside a block
+        if connection.atomic_blocks != blocks:
+            raise UnbalancedAtomic(_UNBALANCED) from error
+        raise
+    if connection.atomic_blocks != blocks:
+        raise UnbalancedAtomic(_UNBALANCED)
+
+
+def _call(alias: str, command: CommandFunction, body: CommandBody, context: CommandContext) -> bytes:
+    """Return the encoded result, which is an earlier call's if that had the same idempotency key."""
+    in_command.set(True)
+    keyed = body.keyed
+    recorded = idempotency.find(alias, keyed, context.log_time) if keyed is not None else None
+    if recorded is not None and not recorded.has_expired:
+        return recorded.result
+    with activated(body.locale), other_databases_read_only(alias):
+        try:
+            arguments = command.arguments.receive(body.arguments)
+        except Mismatch as mismatch:
+            raise CommandNotSupported(f"the leader's command {command.name!r} {mismatch}. {_OTHER_RELEASE}") from None
+        result = command.encode_result(_call_function(command, context, arguments))
+    if keyed is not None:
+        idempotency.record(alias, keyed, recorded, log_time=context.log_time, result=result)
+        if idempotency.is_expiry_due(keyed):
+            idempotency.forget_expired(alias, context.log_time)
+    return result
+
+
+def _call_function(command: CommandFunction, context: CommandContext, arguments: dict[str, Any]) -> Any:
+    pid = os.getpid()
+    try:
+        return command.function(context, **arguments) if command.takes_context else command.function(**arguments)
+    finally:
+        if os.getpid() != pid:  # the function has forked, and the child must not continue its parent's transaction
+            os._exit(0)
+
+
+def _run_hook(hook: Callable[[], object], locale: Locale) -> None:
+    with activated(locale):
+        hook()

@@ -10,10 +10,11 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import enum
+import itertools
 import types
 import typing
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from decimal import Decimal
 from typing import Any, Final
 
@@ -25,9 +26,13 @@ from raftlog.commands.codec import CannotEncode
 
 # The codec preserves these, so msgspec must not parse them from a str. Decimal is absent so that an int is accepted.
 _PRESERVED: Final = (bytes, datetime.datetime, datetime.date, datetime.time, datetime.timedelta, uuid.UUID)
-# Decoding is recursive, and a value that the sender can just decode would exceed the recursion limit on a node.
+# Decoding is recursive, and a value that the sender can just decode would exceed the recursion limit in the worker.
 MAX_DEPTH: Final = 64
 _SHOWN: Final = 60  # characters of a value in a message
+
+
+class Mismatch(Exception):
+    """A call was made for another signature. The message quotes no value."""
 
 
 class ValueType:
@@ -81,17 +86,19 @@ class ValueType:
         """
         return msgspec.convert(plain, self.type, builtin_types=_PRESERVED)
 
-    def fits(self, plain: Any) -> bool:
-        """Return whether a value has the form of this type, even if a dataclass's `__post_init__()` rejects it.
+    def receive(self, plain: Any) -> Any:
+        """Like restore(), for an argument that may come from another release.
 
-        That method may depend on the time or on rows, so its exception fails the call instead of stopping a node.
+        Raises Mismatch if it has another form, and whatever a dataclass's `__post_init__()` raises.
         """
         try:
-            self.restore(plain)
-        except Exception as error:  # noqa: BLE001
+            value = self.restore(plain)
+        except msgspec.ValidationError as error:
             # msgspec wraps a ValueError or TypeError of that method, and its own errors have no cause.
-            return not isinstance(error, msgspec.ValidationError) or error.__cause__ is not None
-        return True
+            raise error.__cause__ or Mismatch("the argument does not fit") from None
+        if name := _dropped_field(plain, value):
+            raise Mismatch(f"lacks the field {name!r}")
+        return value
 
     def check(self, value: Any) -> Any:
         """Return `value` as its receiver will get it. Raises CannotEncode unless that is the same value."""
@@ -130,8 +137,6 @@ def _parts(node: Any, seen: set[int]) -> Iterator[info.Type]:
 
 
 def _refuse_unsupported(part: info.Type) -> None:
-    if isinstance(part, info.SetType | info.FrozenSetType):
-        raise TypeError("the order of a set differs between nodes; use a list")
     is_attrs_class = isinstance(part, info.DataclassType) and not dataclasses.is_dataclass(
         typing.get_origin(part.cls) or part.cls
     )
@@ -144,10 +149,26 @@ def _refuse_unsupported(part: info.Type) -> None:
 # Values
 
 
+def _dropped_field(plain: Any, value: Any) -> str:
+    """Return the name of a field that msgspec has ignored because the receiver's class lacks it, or ""."""
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if isinstance(plain, dict) and isinstance(fields := codec.fields_of(value) or value, dict):
+        if fields is value and len(fields) == len(plain) and fields.keys() != plain.keys():  # converted keys
+            pairs = zip(plain.values(), fields.values(), strict=True)
+        elif dropped := plain.keys() - fields.keys():
+            return str(min(dropped, key=str))
+        else:
+            pairs = ((item, fields[name]) for name, item in plain.items())
+    elif isinstance(plain, list | tuple) and isinstance(value, list | tuple):
+        pairs = zip(plain, value, strict=False)
+    return next(filter(None, itertools.starmap(_dropped_field, pairs)), "")
+
+
 def _compare(sent: Any, arrived: Any, path: str = "", depth: int = 0) -> None:
     """Raise CannotEncode at the first place where the two values differ."""
     if depth > MAX_DEPTH:
         raise CannotEncode("", f"is nested more than {MAX_DEPTH} levels deep; pass a flatter value")
+    sent, arrived = _sets_in_order(sent, arrived)
     fields = codec.fields_of(sent)
     is_named_tuple = isinstance(sent, tuple) and hasattr(sent, "_fields")
     if (fields is not None or is_named_tuple or isinstance(sent, enum.Enum)) and type(arrived) is not type(sent):
@@ -166,6 +187,12 @@ def _compare(sent: Any, arrived: Any, path: str = "", depth: int = 0) -> None:
             _compare(item, arrived_item, f"{path}[{position}]", depth + 1)
     elif not _is_equal(sent, arrived):
         raise CannotEncode(path, f"is {_shown(sent)}, but would arrive as {_shown(arrived)}; pass the annotated type")
+
+
+def _sets_in_order(sent: Any, arrived: Any) -> tuple[Any, Any]:
+    if isinstance(sent, set | frozenset) and isinstance(arrived, set | frozenset):
+        return sorted(sent, key=codec.encode), sorted(arrived, key=codec.encode)
+    return sent, arrived
 
 
 def _is_equal(sent: Any, arrived: Any) -> bool:

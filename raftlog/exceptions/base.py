@@ -64,7 +64,9 @@ class PayloadTooLarge(NotProposed):
 
 
 class CommandNotSupported(NotProposed):
-    """A voter runs older code that lacks this version of the command. Retry after upgrading the members listed."""
+    """The leader's code lacks the command, or does not accept its arguments, so the call was not run.
+
+    Retry once the leader runs the same release as the caller."""
 
 
 class NodeCannotApply(NotProposed):
@@ -99,18 +101,26 @@ class SessionExpired(ProposalError):
 
 
 class CommandFailed(RaftlogError):
-    """The command raised an exception that it does not declare. Its changes were rolled back on every node.
+    """The command raised an exception that it does not declare. Its changes were rolled back.
 
     `type_name` and `text` are the class name and message of the original exception. `traceback` is its
     formatted traceback from the command's function onwards, which is also shown as the cause of this exception."""
 
-    __str__ = Exception.__str__  # the text is stored with the command's result, so it must be the same on all hosts
+    __str__ = Exception.__str__  # the text is stored with the command's result, and may quote the project's data
 
     def __init__(self, type_name: str, text: str, traceback: str = "") -> None:
         self.type_name = type_name
         self.text = text
         self.traceback = traceback
         super().__init__(f"{type_name}: {text}")
+
+
+class CommandTimedOut(CommandFailed):
+    """The command was stopped at its time limit, and its changes were rolled back. `traceback` shows where it was."""
+
+
+class CommandCrashed(CommandFailed):
+    """The worker's process ended while it ran the command, for example for lack of memory. Nothing was changed."""
 
 
 class NotMigrated(RaftlogError):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 import logging
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
@@ -25,7 +26,6 @@ from raftlog.apply.metadata.changes import NAMES, Group, Stretch, read_feed
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
-from raftlog.client.this_process import current_node
 from raftlog.client.waits import reporter
 from raftlog.conf import load_settings
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction, NodeUnavailable
@@ -73,20 +73,23 @@ class ChangedRow:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The changes made by one log entry.
+    """The changes made by one transaction, or by one call of a command.
 
     Attributes:
-        index: The entry's index. Save it after processing all rows, and pass it as `since` to resume.
+        index: Save it after processing all rows, and pass it as `since` to resume. It is `entry_index`, or one less if
+            the changes of another call in the same entry follow.
         rows: The changed rows of the requested tables, in the order in which they changed.
         command: The name of the command, or `""` for a transaction.
-        from_here: Whether this process made the change and has therefore sent Django's model signals. In the node's
-            process, this is true of all commands.
+        from_here: Whether this process made the change and has therefore sent Django's model signals. A command's
+            changes are made by the leader's worker, and not by its caller.
+        entry_index: The index of the entry, which calls that have committed together share.
     """
 
     index: int
     rows: tuple[ChangedRow, ...]
     command: str = ""
     from_here: bool = False
+    entry_index: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,10 +262,11 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         if self.index < began_after or before not in ("", self._cluster_id):
             self._unread.append(FeedReset(stretch.applied_index))
             return True
-        for entry in stretch.entries:
-            if rows := rows_of(entry.groups, self._tables):
-                is_local = current_node() is not None if entry.command else is_own_session(entry.session)
-                self._unread.append(Change(entry.index, rows, entry.command, is_local))
+        found = [(entry, rows) for entry in stretch.entries if (rows := rows_of(entry.groups, self._tables))]
+        for (entry, rows), following in itertools.zip_longest(found, found[1:]):
+            # A reader that resumes after the entry would miss its later calls.
+            resume_after = entry.index - (following is not None and following[0].index == entry.index)
+            self._unread.append(Change(resume_after, rows, entry.command, is_own_session(entry.session), entry.index))
         if not self._unread:
             self.index = max(self.index, stretch.upto)
             return stretch.upto < stretch.applied_index
@@ -287,7 +291,7 @@ def changes(
     ```
 
     If you save the index of each value after processing it and resume from there, you never miss a change, and you see
-    one twice only if its index was not saved. The feed is read through the calling thread's connection.
+    one twice only if the index of its entry was not saved. The feed is read through the calling thread's connection.
 
     Args:
         since: The index to start after. Pass 0 to start as early as possible, or None to start now (in asynchronous
@@ -298,7 +302,8 @@ def changes(
         progress: Yield a `FeedProgress` after this many seconds without a change.
 
     Returns:
-        An iterator for `for` or `async for`. It yields a `Change` per entry, and a `FeedReset` if changes were missed.
+        An iterator for `for` or `async for`. It yields a `Change` per transaction or call, and a `FeedReset` if changes
+        were missed.
 
     Raises:
         ChangeFeedOff: The change feed is disabled on this host.

@@ -186,7 +186,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             while (broadcast.has(queue) or not queue.empty()) and (value := await queue.get()) is not None:
                 if isinstance(value, FeedReset) and value.index < index:
                     index = value.index - 1  # the log was rewound, so the following changes are new
-                if value.index <= index:
+                if (value.entry_index if isinstance(value, Change) else value.index) <= index:
                     continue
                 message = _message(value, models)
                 if isinstance(value, FeedReset) or message["rows"]:

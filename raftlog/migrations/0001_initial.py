@@ -32,7 +32,6 @@ class Migration(migrations.Migration):
                 ("scope", models.CharField(max_length=200)),
                 ("key", models.CharField(max_length=200)),
                 ("digest", models.BinaryField(max_length=16)),
-                ("index", models.BigIntegerField(db_column="entry_index")),
                 ("log_time", models.BigIntegerField(db_index=True)),
                 ("result", models.BinaryField()),
             ],

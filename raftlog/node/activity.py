@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -38,6 +39,7 @@ class ActivityMonitor(Component):
     def __init__(self, service: RaftServer, ask: AskPeer, alias: str) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._service, self._ask, self._alias = service, ask, alias
+        self.running_commands: Callable[[], list[Activity]] = list  # the node sets it once, if it has a worker
         self._lock = threading.Lock()  # protects changes to the fields below
         self.histograms = {event: Histogram() for event in WaitEvent}
         self.conflicts: Counter[str] = Counter()  # by table
@@ -102,7 +104,7 @@ class ActivityMonitor(Component):
                 seconds = clock.monotonic() - lock.since
                 owner, node_id = lock.claim.owner, lock.node_id
                 activities.append(Activity(None, owner, seconds, node_id=node_id, began_at=now - seconds))
-        return NodeActivity(self._delay()[1], activities, addresses)
+        return NodeActivity(self._delay()[1], activities, addresses, self.running_commands())
 
     def _delay(self) -> tuple[WaitEvent | None, str]:
         """Return why this node is slow, and the event that its applications then really wait for."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from django.db import connections
 
-from raftlog.commands.registry import autodiscover, registry
 from raftlog.conf import Settings
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log import RaftLog
@@ -42,12 +41,3 @@ def first_peers(settings: Settings, log: RaftLog) -> list[str]:
 def vendor_of(settings: Settings) -> str:
     """It must match on all nodes, because one vendor cannot read another's rows."""
     return connections[settings.database].vendor
-
-
-def known_commands() -> dict[str, list[int]]:
-    """The commands that this node can apply: name -> versions."""
-    autodiscover()
-    commands: dict[str, list[int]] = {}
-    for name, version in registry.known():
-        commands.setdefault(name, []).append(version)
-    return commands

@@ -100,7 +100,7 @@ class History:
     def applied_between(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Return when the entries from "first" to "last" were applied and their outcomes, as far as they are recorded.
 
-        {"moments": [[last index of a batch, when it was applied]], "outcomes": [[index, status, result]]}
+        {"moments": [[last index of a batch, when it was applied]], "outcomes": [[index, key, status, result]]}
         "moments" starts with the batch before "first", whose end shows where the next batch begins.
         """
         first, last = int(arguments["first"]), int(arguments["last"])
@@ -112,7 +112,7 @@ class History:
                 moments = [[batch.last_index, batch.at]]
                 continue
             moments.append([batch.last_index, batch.at])
-            outcomes += [[o.index, o.status, o.result] for o in batch.outcomes if first <= o.index <= last]
+            outcomes += [[o.index, o.key, o.status, o.result] for o in batch.outcomes if first <= o.index <= last]
             if batch.last_index >= last:
                 break
         return {"moments": moments, "outcomes": outcomes}

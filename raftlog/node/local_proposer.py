@@ -7,6 +7,7 @@ import threading
 
 from raftlog.client.this_process import current_node
 from raftlog.client.waits import reporter
+from raftlog.commands.hooks import hook_threads
 from raftlog.conf import load_settings
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
@@ -15,6 +16,15 @@ from raftlog.utils import forks
 
 _host: HostProposer | None = None  # created by the first local_proposer() call in this process
 _guard = threading.Lock()  # guards the creation of _host
+_may_become_node = True  # see use_only_raft_run()
+
+
+def use_only_raft_run() -> None:
+    """Keep this process from ever acting as the node, because it is a child of `raft run`. Call it before any query."""
+    global _may_become_node
+    _may_become_node = False
+    if _host is not None:
+        _host.may_become_node = False
 
 
 def local_proposer() -> Proposer:
@@ -27,9 +37,11 @@ def local_proposer() -> Proposer:
     with _guard:
         if _host is None:
             _host = HostProposer(load_settings())
+            _host.may_become_node = _may_become_node
             reporter.has_node, reporter.send = _host.has_raft_run, _host.report_waits
             atexit.register(_host.leave)
             atexit.register(_report_at_exit)
+            atexit.register(hook_threads.wait, _host.settings.proposal_timeout)  # this runs first: hooks need the node
             forks.using_node.stoppers.append(_host.stop_threads)
         return _host
 

@@ -23,20 +23,21 @@ from raftlog.apply.metadata.position import check_position
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, HAS_NOTIFICATIONS, NEEDS_ONLY_PRIMARY, has_flags
-from raftlog.commands.registry import registry
-from raftlog.commands.runner import Runner
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, DiskFull
 from raftlog.node import markers
 from raftlog.node.activity import ActivityMonitor
 from raftlog.node.disk_space import DiskSpace
 from raftlog.node.features import Features
-from raftlog.node.from_settings import first_members, first_peers, known_commands, raft_settings, vendor_of
+from raftlog.node.from_settings import first_members, first_peers, raft_settings, vendor_of
 from raftlog.node.history import History
 from raftlog.node.readiness import Readiness
 from raftlog.node.status import node_status
 from raftlog.node.upkeep import Upkeep
 from raftlog.node.validation import check_entry
+from raftlog.node.worker.dispatcher import CommandDispatcher
+from raftlog.node.worker.in_process import InProcessWorker
+from raftlog.node.worker.interface import Worker
 from raftlog.operations.ask import Connections, client_tls
 from raftlog.operations.backup.make import describe_applied
 from raftlog.operations.backup.newest import NewestBackup
@@ -48,18 +49,18 @@ from raftlog.operations.divergence.lost_write_files import LostWrites
 from raftlog.operations.divergence.scan import Scanner
 from raftlog.operations.membership.peer_addresses import PeerAddresses, name_of_run
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.consensus.entries import OPEN_SESSION
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.log import Storage, open_storage
-from raftlog.raft.log.data_directory import METADATA, MemberCommands, load_members, save_members
+from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, unmark
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.raft.log.verify import Finding
 from raftlog.raft.server.component import Component, Request, requests_of
-from raftlog.raft.server.known_commands import KnownCommands
 from raftlog.raft.server.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
 from raftlog.raft.server.primary_progress import PrimaryProgress
 from raftlog.raft.server.scrubber import Scrubber
@@ -78,8 +79,14 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.node")
 
 STOP_TIMEOUT = 10.0  # seconds
+HOOK_TIMEOUT = 15.0  # further seconds for the running command and the hooks, after leadership was transferred
 POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
 MAX_PAYLOAD_BYTES = 64 << 20  # the largest command. It leaves room in a message of MAX_MESSAGE_BYTES
+
+
+def _is_urgent(payload: bytes) -> bool:
+    """Return whether somebody may wait for an entry without telling this node. The worker waits for a new session."""
+    return payload[0] == OPEN_SESSION or has_flags(HAS_NOTIFICATIONS | CHANGES_PRIMARY, payload)
 
 
 class Node:
@@ -90,6 +97,7 @@ class Node:
         state_machine: applies the log, instead of the one for the replicated database.
         channel_factory: creates connections to peers, instead of WebSockets.
         keeps_backups: whether to make backups and archive entries as configured in the settings.
+        worker: runs the commands, instead of a thread of this process.
     """
 
     # Creates connections to peers. The demo substitutes a class that can delay messages.
@@ -102,6 +110,7 @@ class Node:
         state_machine: StateMachine | None = None,
         channel_factory: ChannelFactory | None = None,
         keeps_backups: bool = False,
+        worker: Worker | None = None,
     ) -> None:
         self.settings = settings
         # These five, and `_storage`, do not exist until start() sets them.
@@ -132,13 +141,14 @@ class Node:
         self._channel_factory = channel_factory
         self._storage: Storage
         self._started_at = clock.monotonic()
-        # The commands that each member can apply. None until start(), or if the state machine has no commands.
-        self._known_commands: KnownCommands | None = None
-        self._features: Features | None = None  # likewise
+        self._worker = worker
+        # These two are None until start(), or if the node has no database.
+        self._commands: CommandDispatcher | None = None
+        self._features: Features | None = None
         self._supervisor: Any = None  # the PrimarySupervisor, on PostgreSQL
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
-        # The event thread's queue: Raft events, and lists of members' commands to save. None ends the thread.
-        self._events: queue.SimpleQueue[Event | MemberCommands | None] = queue.SimpleQueue()
+        # The event thread's queue. None ends the thread.
+        self._events: queue.SimpleQueue[Event | None] = queue.SimpleQueue()
         self._event_thread = threading.Thread(
             target=self._handle_events, name=f"raftlog-{settings.node_id}-events", daemon=True
         )
@@ -201,6 +211,8 @@ class Node:
         """Transfer leadership, answer waiting callers, stop all threads, and close the data directory."""
         if self._supervisor is not None and not self.failed.is_set():
             self._supervisor.hand_over(timeout / 2)
+        if self._commands is not None and not self.failed.is_set():
+            self._commands.finish(HOOK_TIMEOUT)
         for component in self.components:
             component.ask_to_stop()
         self._peers.close()  # so that no component waits for an answer
@@ -280,7 +292,7 @@ class Node:
 
     def make_state_machine(self) -> StateMachine:
         """The benchmarks of the log replace this method."""
-        return DatabaseStateMachine(self.settings.database, Runner(), is_leader=self.is_leader)
+        return DatabaseStateMachine(self.settings.database)
 
     def _assemble(self, storage: Storage) -> RaftServer:
         settings = self.settings
@@ -317,7 +329,6 @@ class Node:
             incarnation=storage.metadata.incarnation,
             address=settings.address,
             run=name_of_run(),
-            commands=known_commands(),
             vendor=vendor_of(settings),
             feature_version=features.SUPPORTED,
         )
@@ -338,8 +349,12 @@ class Node:
         self.readiness = Readiness(settings, service)
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
         if isinstance(machine, DatabaseStateMachine):
-            service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings), commands=registry)
+            service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings))
             service.state.lease.marks_of_transaction = marks_of_transaction
+            service.state.apply_pace.is_urgent = _is_urgent
+            self._commands = CommandDispatcher(service, self._worker or InProcessWorker(settings.database, service))
+            self.activity.running_commands = self._commands.running
+            self.components.append(self._commands)
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 
@@ -370,11 +385,7 @@ class Node:
         service.is_applying = lambda: machine.healthy and not (machine.waits_for() or files.problem)
         service.state.proposals.keeps_committed = True
         self._count_sessions = lambda: machine.session_count
-        remembered = load_members(storage.filesystem, storage.directory)
         state = service.state
-        self._known_commands = state.proposals.known_commands = KnownCommands(
-            state.raft, state.monitor, self.identity.commands, remembered, self._events.put
-        )
         comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died)
         lost_writes = LostWrites(settings, service)
         comparison.save_lost_writes = lost_writes.save
@@ -401,18 +412,14 @@ class Node:
         yield self._features
 
     def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
-        from raftlog.backends.postgresql.primary.command_runner import CommandRunner  # these need psycopg
-        from raftlog.backends.postgresql.primary.health import PrimaryProbe
+        from raftlog.backends.postgresql.primary.health import PrimaryProbe  # these need psycopg
         from raftlog.backends.postgresql.primary.review import PrimaryReview
         from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
 
         machine.progress = PrimaryProgress(service.state)
         service.state.proposals.needs_only_primary = partial(has_flags, NEEDS_ONLY_PRIMARY)
-        service.state.apply_pace.is_urgent = partial(has_flags, HAS_NOTIFICATIONS | CHANGES_PRIMARY)
         self._supervisor = PrimarySupervisor(self.settings, service, self._peers.ask)
-        runner = CommandRunner(self.settings, service, self._supervisor)
-        machine.on_queued = self._supervisor.on_change = runner.wake
-        yield from (self._supervisor, runner)
+        yield self._supervisor
         yield PrimaryProbe(self.settings, service, self._supervisor, self._ask_member)
         yield PrimaryReview(service, self._supervisor, self._ask_member)
 
@@ -454,24 +461,15 @@ class Node:
         self.peer_addresses.found(remote)
         if self._features is not None:
             self._features.hear(remote)
-        self._learn_commands(remote)
 
     def was_connected(self, remote: RemoteHello) -> None:
         """A peer has connected to this node."""
         self.peer_addresses.was_found(remote)
-        self._learn_commands(remote)
-
-    def _learn_commands(self, remote: RemoteHello) -> None:
-        if self._known_commands is not None:
-            self._known_commands.hear(remote.node_id, remote.commands)
 
     @staleness.local_reads()
     def _handle_events(self) -> None:
         """Run the event thread, which keeps this work and its disk writes out of the monitor."""
         while (event := self._events.get()) is not None:
-            if isinstance(event, dict):
-                self._save_members(event)
-                continue
             self.history.note_event(event)
             if self._supervisor is not None:
                 self._supervisor.wake()
@@ -480,18 +478,6 @@ class Node:
                     markers.note_voters(self._storage, self.service.state.raft)
             if isinstance(event, RemovedFromCluster):
                 self.removed.set()
-
-    def _save_members(self, members: MemberCommands) -> None:
-        """Persist the members' commands across restarts. If the file is missing, the node learns them again."""
-        try:
-            save_members(self._storage.filesystem, self._storage.directory, members)
-        except OSError as error:
-            logger.warning(
-                "the list of the members' commands could not be saved, and will be requested again after a restart: "
-                "%s. If this happens again, check the disk",
-                error,
-                extra=log_fields("write_postponed", about="members", reason=str(error)),
-            )
 
     def _on_applied(self, index: int, outcomes: list[Outcome]) -> None:
         """Record that the entries up to `index` have been applied. Called on the state-machine thread."""

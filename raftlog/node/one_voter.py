@@ -72,6 +72,7 @@ class HostProposer:
 
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
+        self.may_become_node = True  # otherwise all calls wait for `raft run`
         self._client = connect(self.settings)
         self._start_over()
 
@@ -303,7 +304,7 @@ class HostProposer:
         Otherwise this process should become the node. Raises NodeUnavailable if it must not.
         """
         settings = self.settings
-        if not self._client.may_block() or is_marked(settings.data_dir, SEVERAL_VOTERS):
+        if not (self._client.may_block() and self.may_become_node) or is_marked(settings.data_dir, SEVERAL_VOTERS):
             return True
         try:
             self._client.connect()

@@ -21,9 +21,10 @@ from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.node.allocator import use_few_heaps
 from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live
-from raftlog.node.node import STOP_TIMEOUT, Node
+from raftlog.node.node import HOOK_TIMEOUT, STOP_TIMEOUT, Node
 from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
+from raftlog.node.worker.process import ProcessWorker
 from raftlog.operations.ask import is_listening, made_certificates, make_own_certificates
 from raftlog.raft.log.access import share_socket
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
@@ -42,7 +43,7 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.node")
 
 TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is temporarily acting as the node
-EXIT_TIMEOUT = STOP_TIMEOUT + 5  # seconds from the request to stop until the process exits in any case
+EXIT_TIMEOUT = STOP_TIMEOUT + HOOK_TIMEOUT + 5  # seconds from the request to stop until the process exits in any case
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
 
@@ -60,14 +61,26 @@ def run_node(
     first release the data directory. Returns the exit code: 0 if asked to stop, 2 after a failure, 3 if removed from
     the cluster. Raises StorageError, TransportError or OSError if the node cannot start.
     """
-    from raftlog.feed.follow import follow_changes
-
     use_few_heaps()
     raise_descriptor_limit()
+    with contextlib.closing(ProcessWorker(settings)) as worker:  # it forks, so no thread may have started
+        node = Node(settings, keeps_backups=True, worker=worker)
+        return _run(node, asgi_application, requests, on_ready, on_waiting)
+
+
+def _run(
+    node: Node,
+    asgi_application: Any,
+    requests: Mapping[str, Request],
+    on_ready: Callable[[], None],
+    on_waiting: Callable[[str], None],
+) -> int:
+    from raftlog.feed.follow import follow_changes
+
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
     from raftlog.raft.transport.daphne import DaphneServer
 
-    node = Node(settings, keeps_backups=True)
+    settings = node.settings
     start_when_free(node, on_waiting)
     set_current_node(node)
     host, port = settings.bind
@@ -109,7 +122,7 @@ def run_node(
         daphne.run()
     finally:
         stopping.set()
-        stopper.join(STOP_TIMEOUT + 1)
+        stopper.join(STOP_TIMEOUT + HOOK_TIMEOUT + 1)
         local.close()
         inbound.close()
         set_current_node(None)

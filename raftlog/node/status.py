@@ -137,7 +137,6 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         may_lead=raft.may_lead if is_own else progress.may_lead if progress else None,
         voter=raft.configuration.is_voter(node_id),
         learner=node_id in raft.configuration.learners,
-        lacks=state.proposals.known_commands.lacking(node_id) if state.proposals.known_commands is not None else [],
         connected=is_own or (node_id in peers and peers[node_id].connected),
         last_error=peers[node_id].last_error if node_id in peers else "",
         last_contact=None if is_own or heard_at == -math.inf else round(now - heard_at, 3),

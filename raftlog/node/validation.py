@@ -2,28 +2,22 @@
 
 The leader appends only entries that pass check_entry(). Apply uses the same functions on an entry that is in the log
 anyway. They raise MalformedEntry if every release must reject it, and InvalidEntry if a newer one may apply it.
+
+A call of a command is not checked here, because the worker gives a result even to one that it cannot decode.
 """
 
 from __future__ import annotations
 
 from raftlog.apply.transactions.well_formed import check_write_set
 from raftlog.apply.transactions.write_set import decode_write_set
-from raftlog.commands import codec
-from raftlog.commands.registry import Registry
-from raftlog.exceptions import InvalidEntry
-from raftlog.raft.consensus.entries import COMMAND, FILE, HEADER_BYTES, WRITE_SET_KINDS, client_header
+from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, WRITE_SET_KINDS, client_header
 from raftlog.uploads.change import decode_change
 
 
-def check_entry(payload: bytes, *, vendor: str, commands: Registry) -> None:
+def check_entry(payload: bytes, *, vendor: str) -> None:
     """Raise InvalidEntry unless this node could give the payload a result. Thread-safe."""
     header, body = client_header(payload), memoryview(payload)[HEADER_BYTES:]
     if header.kind in WRITE_SET_KINDS:
         check_write_set(decode_write_set(body), vendor)
     elif header.kind == FILE:
         decode_change(body)
-    elif header.kind == COMMAND:
-        decoded = codec.decode_command_entry(body)
-        command = commands.get(decoded.name, decoded.version)  # KnownCommands refuses one that a voter lacks
-        if command is not None and (mismatch := command.arguments.mismatch(decoded.arguments)):
-            raise InvalidEntry(f"{command!r} {mismatch}. Increase @command(version=…) with each change")

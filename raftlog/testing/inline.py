@@ -1,7 +1,8 @@
-"""Applies commands immediately, in the test's own transaction, without nodes or threads.
+"""Runs commands immediately, in the test's own transaction, without nodes or threads.
 
 Inside an `Inline` block, each proposed command runs in a savepoint on the calling thread's connection. The caller of
-propose() gets the same results and errors as with a real log.
+propose() gets the same results and errors as with a real log. There is no time limit, and `on_commit()` hooks run
+before propose() returns.
 
 A test's own transaction never commits, so `CommitWatch` treats the release of an outermost savepoint as a commit.
 """
@@ -10,18 +11,14 @@ from __future__ import annotations
 
 import datetime
 import threading
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack, nullcontext
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.utils import DatabaseError
 
-from raftlog.apply.applying import applying, is_applying
-from raftlog.apply.batch import Entry, after_commit
-from raftlog.apply.connection import INCOMPLETE_CHANGES
-from raftlog.apply.failures import Blame, blame
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import port_of
 from raftlog.client import effects
@@ -29,15 +26,15 @@ from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.context import CommandContext
-from raftlog.commands.failures import decode_failure, report_failure
+from raftlog.commands.failures import decode_failure
+from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.registry import decode_result, registry
-from raftlog.commands.runner import find_command
-from raftlog.commands.runner import run as run_command
+from raftlog.commands.runner import find_command, run_call
 from raftlog.exceptions import NotProposed, OutcomeUnknown
-from raftlog.exceptions.database import NotReplicable, TransactionConflict
-from raftlog.raft.consensus.entries import COMMAND, KEY, OPEN_SESSION
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome
 from raftlog.utils import clock
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
@@ -49,20 +46,18 @@ class Proposed(NamedTuple):
 
     # The command's name in the log: "<app label>.<function>".
     command: str
-    version: int
+    # The arguments that the caller gave, without defaults.
     arguments: dict[str, Any]
     # The value that propose() returned, or None if it raised `error`.
     result: Any
     error: Exception | None
-    # ctx.index of the command.
-    entry_index: int
     proposal_id: str
 
 
 class Inline:
     """A context manager that applies commands immediately. Use one at a time, from one thread at a time.
 
-    Log time (`ctx.now`) stands still unless you call travel() or reset().
+    Log time (`context.now`) stands still unless you call travel() or reset().
 
     Args:
         alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
@@ -98,7 +93,7 @@ class Inline:
 
     @property
     def now(self) -> datetime.datetime:
-        """The `ctx.now` of the next command."""
+        """The `context.now` of the next command."""
         return _EPOCH + datetime.timedelta(microseconds=self._log_time)
 
     def travel(self, seconds: float) -> datetime.datetime:
@@ -155,11 +150,18 @@ class Inline:
 
     def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
         """See ports.Proposer. `done` is called before this returns."""
-        with self._lock:
-            outcomes = [self._outcome(payload) for payload in payloads]
+        hooks: list[Hook] = []
+        with self._running_calls():
+            outcomes = [self._outcome(payload, hooks) for payload in payloads]
+        run_hooks(hooks)  # without the lock, because they may propose
         done(outcomes)
 
-    def _outcome(self, payload: bytes) -> Outcome:
+    @contextmanager
+    def _running_calls(self) -> Iterator[None]:
+        with self._lock:
+            yield
+
+    def _outcome(self, payload: bytes, hooks: list[Hook]) -> Outcome:
         key = payload[KEY]
         if payload[0] == OPEN_SESSION:
             return Outcome(key, APPLIED, self._last_index, b"")
@@ -171,7 +173,7 @@ class Inline:
         if isinstance(failure, NotProposed):
             raise failure
         if is_applied:
-            self._results[key] = self._apply(payload)
+            self._results[key] = self._run(payload, hooks)
         if failure is not None:
             text = failure.args[0] if failure.args else ""
             return Outcome(key, UNKNOWN, 0, msgspec.msgpack.encode((type(failure).__name__, str(text))))
@@ -200,62 +202,35 @@ class Inline:
 
     # One command
 
-    def _apply(self, payload: bytes) -> Outcome:
+    def _run(self, payload: bytes, hooks: list[Hook]) -> Outcome:
+        """Run a call, and add its hooks, which Django would drop with the test's transaction."""
+        command, body = find_command(registry, payload[HEADER_BYTES:])
         self._last_index += 1
-        entry = Entry(self._last_index, TERM, self._log_time, payload)
-        command, body = find_command(registry, entry)
-        context = CommandContext(index=entry.index, term=TERM, log_time=entry.log_time, command=command.name)
-        connection: Any = connections[self.alias]
-        hooks_before = len(connection.run_on_commit)
-        arguments, value, error = body.arguments, None, None
-        applying.command = context
-        try:
-            with transaction.atomic(using=self.alias):
-                arguments = command.arguments.restore(body.arguments)
-                status, _, result = run_command(self.alias, command, context, body)
-                value = decode_result(result)
-                check_whole(self.alias)
-        except Exception as raised:
-            if blame(raised, command.raises, connection.Database.Error) is not Blame.COMMAND:
-                raise  # not an outcome of the command: a node would retry or stop
-            status, result = FAILED, report_failure(command, entry.index, raised)
-            value, error = None, decode_failure(result)
-            context.effects.clear()
-        finally:
-            applying.command = None
-        proposal_id = format_proposal_id(payload[KEY])
-        self.entries.append(Proposed(command.name, command.version, arguments, value, error, entry.index, proposal_id))
-        self._run_callbacks(context, hooks_before)
-        return Outcome(payload[KEY], status, entry.index, result)
-
-    def _run_callbacks(self, context: CommandContext, hooks_before: int) -> None:
-        """Run the command's on_commit() hooks, which Django would drop with the test's transaction, and its effects."""
-        connection = connections[self.alias]
-        hooks = [hook[1] for hook in connection.run_on_commit[hooks_before:]]
-        del connection.run_on_commit[hooks_before:]
-        with connection.execute_wrapper(_refuse_rows):
-            after_commit(context.index, hooks, [context], lambda: True)
-        connection.needs_rollback = False  # see _refuse_rows()
+        context = CommandContext(command=command.name, term=TERM, log_time=self._log_time)
+        with self._commits.paused():
+            ended = run_call(self.alias, command, body, context, connections[self.alias].check_constraints)
+        if isinstance(ended.error, KeyboardInterrupt):
+            raise ended.error
+        hooks += ended.hooks
+        arguments = body.arguments
+        with suppress(Exception):  # the call has failed with the same exception
+            arguments = command.arguments.receive(arguments)
+        value = decode_result(ended.result) if ended.status == APPLIED else None
+        error = None if ended.status == APPLIED else decode_failure(ended.result)
+        self.entries.append(Proposed(command.name, arguments, value, error, format_proposal_id(payload[KEY])))
+        return Outcome(payload[KEY], ended.status, self._last_index, ended.result)
 
 
 class DefaultInline(Inline):
     """Applies commands in tests that request no fixture. Any thread may propose, and log time follows the clock."""
 
-    def propose(self, payloads: list[bytes], timeout: float, done: Callable[[list[Outcome]], None]) -> None:
+    @contextmanager
+    def _running_calls(self) -> Iterator[None]:
         # A test's open transaction may hold the write lock for which another thread's command is waiting.
         with nullcontext() if connections[self.alias].in_atomic_block else self._lock:
             self._log_time = max(self._log_time, clock.wall_microseconds())
-            outcomes = [self._outcome(payload) for payload in payloads]
+            yield
             self.entries.clear()
-        done(outcomes)
-
-
-def _refuse_rows(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-    """Reject a hook's write statement. A node would reject it at commit, but a test never commits."""
-    context["connection"].needs_rollback = False  # an earlier refusal must not break the test's transaction
-    if sql.lstrip()[:7].upper().startswith(_CHANGES):
-        raise NotReplicable("a hook or an effect cannot change rows, or hosts would differ: do it inside the command")
-    return execute(sql, params, many, context)
 
 
 def with_replicated(databases: Iterable[str] | None) -> Iterable[str]:
@@ -270,16 +245,7 @@ def make_failure(kind: type[Exception]) -> Exception:
     return kind(text, proposal_id="") if issubclass(kind, OutcomeUnknown) else kind(text)
 
 
-def check_whole(alias: str) -> None:
-    """Check the command's changes as ApplyConnection.check_command() does on a node. Raises IntegrityError."""
-    connection = connections[alias]
-    if connection.needs_rollback:
-        raise transaction.TransactionManagementError(INCOMPLETE_CHANGES)
-    connection.check_constraints()
-
-
-_CHANGES = ("INSERT", "UPDATE", "DELETE", "REPLACE")
-_WRITES = (*_CHANGES, "WITH")
+_WRITES = ("INSERT", "UPDATE", "DELETE", "REPLACE", "WITH")
 
 
 class CommitWatch:
@@ -294,6 +260,7 @@ class CommitWatch:
         self._has_written = False  # since the last release of an outermost savepoint, or the last failed commit
         # The savepoint whose release failed, if any. Django rolls back to it and releases it again, which must succeed.
         self._failed = ""
+        self._paused_in: set[int] = set()  # the threads that are running a command
 
     def __enter__(self) -> CommitWatch:
         self._connection = connection = connections[self.alias]
@@ -305,14 +272,27 @@ class CommitWatch:
         del self._connection.commit, self._connection.savepoint_commit
         self._connection.execute_wrappers.remove(self._note)
 
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Ignore this thread's commits, which are those of a command."""
+        self._paused_in.add(threading.get_ident())
+        try:
+            yield
+        finally:
+            self._paused_in.discard(threading.get_ident())
+
+    @property
+    def _is_paused(self) -> bool:
+        return threading.get_ident() in self._paused_in
+
     def _commit(self) -> None:
-        if not is_applying():
+        if not self._is_paused:
             self._raise_next_failure()
         type(self._connection).commit(self._connection)
 
     def _savepoint_commit(self, sid: str) -> None:
         connection = self._connection
-        is_outermost = not is_applying() and not is_inside_transaction(connection) and sid != self._failed
+        is_outermost = not self._is_paused and not is_inside_transaction(connection) and sid != self._failed
         if is_outermost:
             self._failed = sid
             self._raise_next_failure()

@@ -17,8 +17,8 @@ from django.core.exceptions import ImproperlyConfigured, SuspiciousFileOperation
 from django.core.files import File
 from django.core.files.storage import FileSystemStorage
 
-from raftlog.apply.applying import is_applying, runs_command
 from raftlog.client import effects, freshness, propose
+from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import InsideTransaction
 from raftlog.raft.server.table_marks import UPLOADS
@@ -119,7 +119,7 @@ class ReplicatedStorage(FileSystemStorage):
             return all(file.read(len(chunk)) == chunk for chunk in chunks) and not file.read(1)
 
     def _save(self, name: str, content: File[Any]) -> str:
-        if is_applying():
+        if in_command.get():
             raise _in_command()
         if _is_test():
             return super()._save(name, content)  # type: ignore[misc, no-any-return]
@@ -143,7 +143,7 @@ class ReplicatedStorage(FileSystemStorage):
                     path = self.path(name)
 
     def delete(self, name: str) -> None:
-        if is_applying():
+        if in_command.get():
             raise _in_command()
         if _is_test() or not name:
             return super().delete(name)
@@ -172,7 +172,7 @@ class ReplicatedStorage(FileSystemStorage):
 
     def _name_in_log(self, path: str) -> bytes:
         """Return the name relative to MEDIA_ROOT, or raise if this thread must not write to it."""
-        if is_applying():  # an on_commit() hook may open files
+        if in_command.get():
             raise _in_command()
         if not self._is_in_media_root():
             raise ImproperlyConfigured(
@@ -245,15 +245,13 @@ def _is_test() -> bool:
 
 def _wait_until_fresh() -> None:
     """Rule: fresh reads."""
-    if runs_command():
-        raise _in_command()
     log = log_for(propose.limits().alias)
-    if not (is_applying() or freshness.is_fresh(log, lambda lease: UPLOADS) or _is_test()):
+    if not (freshness.is_fresh(log, lambda lease: UPLOADS) or _is_test()):
         freshness.wait(log)
 
 
 def _in_command() -> InsideTransaction:
     return InsideTransaction(
-        "A command cannot use ReplicatedStorage, because every host runs it at a different time. Save the file before "
-        "you propose the command, and pass its name; delete a file after propose() has returned."
+        "A command cannot save or delete files, because it may be rolled back and run again. Save the file before you "
+        "propose the command and pass its name, or do it in transaction.on_commit()."
     )

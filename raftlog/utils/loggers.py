@@ -13,6 +13,7 @@ CHILDREN: Final = (
     "apply",
     "backends",
     "backup",
+    "commands",
     "consensus",
     "digest",
     "divergence",

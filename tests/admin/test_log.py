@@ -9,6 +9,7 @@ from raftlog.commands import codec
 from raftlog.conf import load_settings
 from raftlog.operations.inspection.entries import ALL_VALUES, Columns
 from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
+from tests.apply.log import group_of
 from tests.management.raft.test_log import SESSION, START
 
 TABLES = {
@@ -49,13 +50,8 @@ LOGIN = write_set(
     Updates(1, [1, 2], [[7, b"h" * 16, "pbkdf2$hash", "ada"]]),
     Statement("ALTER ROLE ada PASSWORD 'sql-secret'", []),
 )
-PAYMENT = client_payload(
-    kind=COMMAND,
-    session=SESSION,
-    sequence=1,
-    acknowledged_below=0,
-    body=codec.encode_command("shop.pay", 1, {"card_token": "the-card", "item": 7}),
-)
+CALL = codec.encode_command("shop.pay", {"card_token": "the-card", "item": 7})
+PAYMENT = group_of(client_payload(COMMAND, SESSION, 1, 0, CALL))
 
 
 @pytest.mark.parametrize(

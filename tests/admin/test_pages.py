@@ -16,6 +16,7 @@ from raftlog.operations.status.report import ClusterReport, MemberReport, Member
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.templatetags.raftlog_cluster import size_or_dash, with_code
+from tests.apply.log import group_of
 from tests.management.raft.test_log import SESSION, START
 
 MIB = 1 << 20
@@ -35,10 +36,8 @@ class Source:
     def read(self, first, last):
         payloads, size = [], 0
         for number in range(first, last + 1):
-            body = codec.encode_command("shop.buy", 1, {"note": "x" * self.sizes[number - 1]})
-            payloads.append(
-                client_payload(kind=COMMAND, session=SESSION, sequence=number, acknowledged_below=0, body=body)
-            )
+            body = codec.encode_command("shop.buy", {"note": "x" * self.sizes[number - 1]})
+            payloads.append(group_of(client_payload(COMMAND, SESSION, number, 0, body)))
             size += len(payloads[-1])
             if size > MIB:
                 break

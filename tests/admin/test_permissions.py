@@ -18,8 +18,17 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
 from raftlog.operations.inspection.entries import Columns
-from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.entries import (
+    COMMAND,
+    HEADER_BYTES,
+    TRANSACTION,
+    EntryBatch,
+    Run,
+    client_payload,
+    proposal_key,
+)
 from raftlog.raft.server.ports import APPLIED, FAILED
+from tests.apply.log import group_of
 from tests.management.raft.test_log import SESSION, START
 
 TABLES = ["bank_account", "auth_group_permissions", "raftlog_idempotencykey", "without_a_model"]
@@ -35,13 +44,21 @@ STEPS = [
 WRITE_SET = WriteSet(
     format=FORMAT, base=0, flags=0, tables=[(name, b"") for name in TABLES], steps=STEPS, read_tables=[], read_rows=[]
 )
-CALL = codec.encode_command("shop.sign_up", 1, {"form": {"seed": "an-argument"}})
+CALL = client_payload(COMMAND, b"c" * 16, 1, 0, codec.encode_command("shop.sign_up", {"form": {"seed": "an-argument"}}))
+APPLIED_RESULT = encode_apply_result(ApplyResult(ApplyStatus.APPLIED))
 REFUSAL = ApplyResult(ApplyStatus.REFUSED, "DataError: a-refusal")
+
+
 # (kind, body, status, result)
 LOG = [
     (TRANSACTION, encode_write_set(WRITE_SET), FAILED, encode_apply_result(REFUSAL)),
-    (COMMAND, CALL, APPLIED, codec.encode("a-result")),
-    (COMMAND, CALL, FAILED, encode_failure(ValueError("a-failure"), ())),
+    (TRANSACTION, group_of(CALL, APPLIED, codec.encode("a-result"))[HEADER_BYTES:], APPLIED, APPLIED_RESULT),
+    (
+        TRANSACTION,
+        group_of(CALL, FAILED, encode_failure(ValueError("a-failure")))[HEADER_BYTES:],
+        APPLIED,
+        APPLIED_RESULT,
+    ),
 ]
 ACCOUNTS = {"an-insert", "an-update", "a-key"}
 ARGUMENTS = {"an-argument", "a-result", "a-failure", "a-response"}
@@ -79,7 +96,9 @@ def log_page(with_admin, monkeypatch):
     """Return the entries that the Log page gives to its template."""
     from raftlog.admin import log
 
-    outcomes = [(index, status, result) for index, (_, _, status, result) in enumerate(LOG, 1)]
+    outcomes = [
+        (index, proposal_key(SESSION, 1), status, result) for index, (_, _, status, result) in enumerate(LOG, 1)
+    ]
     columns = contextlib.nullcontext(lambda table, digest: Columns(["id", "seed"], [0]))
     monkeypatch.setattr(log, "NodeSource", lambda settings: Source())
     monkeypatch.setattr(log, "columns_of", lambda database: columns)

@@ -11,7 +11,7 @@ from django.core.management import call_command
 from django.db import connection, connections
 
 from raftlog.client import propose
-from raftlog.client.node_log import log_replaced, use_log
+from raftlog.client.node_log import NodeLog, log_replaced, use_log
 from raftlog.client.transaction_log import InlineLog
 from tests.apply.node import OneNode
 from tests.apply.warehouse import commands
@@ -138,10 +138,11 @@ def database(request, tmp_path, django_db_blocker):
 def node(sqlite, monkeypatch):
     monkeypatch.setattr(propose, "ANSWER_GRACE", 0.0)
     before = propose._process.factory
-    made = OneNode()
-    propose.set_proposer_factory(lambda: made)
-    yield made
-    made.stop()
+    with log_replaced("default", NodeLog()):
+        made = OneNode()
+        propose.set_proposer_factory(lambda: made)
+        yield made
+        made.stop()
     propose.set_proposer_factory(before)
 
 

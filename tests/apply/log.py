@@ -4,16 +4,38 @@ import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
 
+import msgspec
 from django.db import connection
+from django.db.models import Model
 
 from raftlog.apply.failures import refusal_of
 from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.apply.transactions.fingerprint import sum_of
+from raftlog.apply.transactions.write_set import (
+    FORMAT,
+    CallGroup,
+    CallRecord,
+    Inserts,
+    Origin,
+    WriteSet,
+    encode_write_set,
+)
 from raftlog.commands import codec
 from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, OPEN_SESSION, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.entries import (
+    COMMAND,
+    HEADER_BYTES,
+    NO_OP_PAYLOAD,
+    OPEN_SESSION,
+    TRANSACTION,
+    EntryBatch,
+    Run,
+    client_payload,
+)
 from raftlog.raft.server.ports import APPLIED, FAILED, REFUSED, Outcome
+from tests.apply.warehouse.models import Item
 
 SESSION = bytes(range(16))
 CLUSTER = "c" * 32
@@ -27,6 +49,36 @@ TABLES = (
 
 def configuration(cluster_id: str = CLUSTER) -> bytes:
     return encode_configuration(Configuration(cluster_id, {"a": Server("ws://a")}, ("a",)))
+
+
+def changing(model: type[Model], *steps, base: int = 0) -> WriteSet:
+    """Return a SQLite write set with these steps, which all change the model's table."""
+    table = _table_schema(model)
+    return WriteSet(FORMAT, base, 0, [(table.name, table.digest)], list(steps), [], [])
+
+
+def _table_schema(model: type[Model]):
+    connection.ensure_connection()
+    with connection.local_transaction.internal():
+        return connection.local_transaction.applier.schema.table(model._meta.db_table)
+
+
+def inserting(*rows: Model, base: int = 0, **fields) -> WriteSet:
+    """Return the write set that inserts these rows of one table, as the default database would capture it."""
+    table = _table_schema(type(rows[0]))
+    images = [[getattr(row, column) for column in table.columns] for row in rows]
+    if connection.vendor == "postgresql":
+        images = [[None if value is None else str(value) for value in image] for image in images]
+        fields["origin"] = Origin(0, "", {table.name: sum_of(images)}, [], [], msgspec.msgpack.encode([]))
+    return WriteSet(FORMAT, base, 0, [(table.name, table.digest)], [Inserts(0, images)], [], [], **fields)
+
+
+def group_of(call: bytes, status: int = APPLIED, result: bytes = codec.encode(None), term: int = 1) -> bytes:
+    """Return the entry of a group that has this call and changes no rows. The worker has the caller's session."""
+    header, body = call[:HEADER_BYTES], call[HEADER_BYTES:]
+    write_set = WriteSet.of_steps([])
+    write_set.group = CallGroup(term, [CallRecord(header, codec.name_of_command(body), body, status, result)])
+    return bytes([TRANSACTION]) + header[1:] + encode_write_set(write_set)
 
 
 class LogWriter:
@@ -43,21 +95,23 @@ class LogWriter:
         )
         return self
 
-    def add(
-        self,
-        command: Command,
-        *,
-        acknowledged_below: int = 0,
-        sequence: int = 0,
-        key: IdempotencyName | None = None,
-        **arguments,
-    ) -> bytes:
+    def call(self, command: Command, *, key: IdempotencyName | None = None, **arguments) -> bytes:
+        """Return the payload of a call. It is not added, because only a worker's entry takes it into the log."""
+        return self.payload(COMMAND, command.encode(arguments, 1 << 20, key))
+
+    def payload(self, kind: int, body: bytes, *, acknowledged_below: int = 0, sequence: int = 0) -> bytes:
         self._sequence = sequence or self._sequence + 1
-        payload = client_payload(
-            COMMAND, self.session, self._sequence, acknowledged_below, command.encode(arguments, 1 << 20, key)
+        return client_payload(kind, self.session, self._sequence, acknowledged_below, body)
+
+    def add(self, write_set: WriteSet, **header) -> bytes:
+        self.payloads.append(self.payload(TRANSACTION, encode_write_set(write_set), **header))
+        return self.payloads[-1]
+
+    def add_item(self, name: str, stock: int = 0, **header) -> bytes:
+        """Add a transaction that inserts an item."""
+        return self.add(
+            inserting(Item(pk=100 + self._sequence, name=name, stock=stock), base=len(self.payloads)), **header
         )
-        self.payloads.append(payload)
-        return payload
 
     def raw(self, payload: bytes) -> None:
         self.payloads.append(payload)

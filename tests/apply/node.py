@@ -1,34 +1,37 @@
-"""A node of one server without Raft: proposals become entries at once, applied by a thread of its own."""
+"""A node of one server without Raft. One thread applies proposals at once, and another is the command worker."""
 
 import queue
 import threading
-from concurrent.futures import ThreadPoolExecutor
+import time
+from concurrent.futures import Future
+from math import inf
 
 import msgspec
 from django.db import connections
 
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
 from raftlog.client.node_log import log_for
+from raftlog.client.propose import proposing_directly
+from raftlog.commands.group import run_group
+from raftlog.commands.hooks import hook_threads
 from raftlog.commands.registry import registry
 from raftlog.conf import load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
+from raftlog.raft.server.calls import CallBatch, CallQueue
 from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome
 from tests.apply.log import START, batch, configuration
 from tests.apply.machines import new_machine
-from tests.apply.primary import run_queue
 
 
 class OneNode:
     """Implements ports.Proposer over a DatabaseStateMachine. Tests switch faults on."""
 
     def __init__(self, commands=registry) -> None:
-        self.machine = new_machine("default", commands=commands)  # only `_thread` calls it
-        self._commands = commands
-        self._runner: ThreadPoolExecutor | None = None  # runs the queued commands, once this node is the primary
-        self._runs: list = []  # its futures
-        self._waiting: dict = {}  # the `done` of each queued command, by key
+        self.machine = new_machine()  # only `_thread` calls it
+        self.worker = Worker(self, commands)
+        self._waiting: dict[bytes, list] = {}  # by key: the `done` of each proposal without an outcome
         self.log_time = START  # of the next entries; tests move it on
         # What this node was asked: payloads, write locks as (key, is_schema_lock), and the keys of released ones.
         self.proposed: list[bytes] = []
@@ -47,7 +50,7 @@ class OneNode:
         self.reads = 0
         self.hold = False  # keep proposals until release()
         self.held: list = []  # the proposals that are kept: (payloads, done)
-        # For `_thread`: a proposal, a function to call, an event to set, or None, which ends the thread.
+        # For `_thread`: a proposal, a function to call, or None, which ends the thread.
         self._work: queue.Queue = queue.Queue()
         self._thread = threading.Thread(target=self._main, name="one-node")
         self._thread.start()
@@ -59,7 +62,6 @@ class OneNode:
         )
         log_for("default").commit(write_set, encode_write_set(write_set), None, None)
         self.epoch = self.machine.last_applied
-        self._runner = self._runner or ThreadPoolExecutor(1, "commands")
 
     def propose(self, payloads, timeout, done):
         if self.unavailable:
@@ -115,22 +117,16 @@ class OneNode:
         return {}
 
     def stop(self) -> None:
-        if self._runner is not None:
-            self._runner.submit(connections.close_all)
-            self._runner.shutdown()
+        self.worker.stop()
         self._work.put(None)
         self._thread.join(10)
         assert not self._thread.is_alive()
-        for run in self._runs:
-            run.result()
 
     def settle(self) -> None:
-        """Wait until all that was proposed is applied."""
-        reached = threading.Event()
-        self._work.put(reached)
-        assert reached.wait(10)
-        if self._runner is not None:
-            self._runner.submit(int).result(10)
+        """Wait until all that was proposed is applied, and the hooks of its commands have run."""
+        self.call(int)
+        self.worker.call(int)
+        assert hook_threads.wait(20)
 
     def call(self, function):
         """Run the function in the thread that applies entries, and return its result."""
@@ -143,7 +139,7 @@ class OneNode:
 
         def again():
             self.machine.close()
-            self.machine = new_machine("default", commands=self._commands)
+            self.machine = new_machine()
 
         self.call(again)
 
@@ -151,9 +147,7 @@ class OneNode:
         try:
             self.machine.apply(batch([configuration()], 1))
             for work in iter(self._work.get, None):
-                if isinstance(work, threading.Event):
-                    work.set()
-                elif callable(work):
+                if callable(work):
                     work()
                 else:
                     self._serve(*work)
@@ -172,14 +166,92 @@ class OneNode:
             text = msgspec.msgpack.encode(("OutcomeUnknown", "no answer"))
             done([Outcome(key=p[KEY], status=UNKNOWN, index=0, result=text) for p in payloads])
         else:
-            outcomes = self.machine.apply(batch(payloads, self.machine.last_applied + 1, log_time=self.log_time))
-            if self.lose_answer(payloads):
-                done = list
-            if self._runner is None:
-                done(outcomes)
-                return
-            self._waiting |= {payload[KEY]: done for payload in payloads}
+            self._append(payloads, list if self.lose_answer(payloads) else done)
+
+    def _append(self, payloads, done) -> None:
+        for payload in payloads:
+            self._waiting.setdefault(payload[KEY], []).append(done)
+        if entries := [payload for payload in payloads if payload[0] != COMMAND]:
+            outcomes = self.machine.apply(batch(entries, self.machine.last_applied + 1, log_time=self.log_time))
+            self.worker.answered([outcome.key for outcome in outcomes])
             for outcome in outcomes:
-                self._waiting.pop(outcome.key, list)([outcome])
-            if any(payload[0] == COMMAND for payload in payloads):
-                self._runs.append(self._runner.submit(run_queue, self._commands))
+                for waiting in self._waiting.pop(outcome.key, ()):
+                    waiting([outcome])
+        self.worker.add([payload for payload in payloads if payload[0] == COMMAND])
+
+
+class Worker:
+    """The command worker of a OneNode, with the leader's queue. Its calls have no deadline and no time limit."""
+
+    def __init__(self, node: OneNode, commands) -> None:
+        self.entries: list[bytes] = []  # what it has proposed. The node's faults don't strike them
+        self.batches: list[CallBatch] = []  # each attempt
+        self._node = node
+        self._commands = commands
+        self._calls = CallQueue()
+        self._lock = threading.Lock()  # guards `_calls`
+        self._is_stopping = False
+        self._jobs: queue.Queue = queue.Queue()  # (function, future), or None, which ends the thread
+        self._thread = threading.Thread(target=self._main, name="one-node-commands")
+        self._thread.start()
+
+    def add(self, payloads) -> None:
+        with self._lock:
+            for payload in payloads:
+                self._calls.add(payload, inf, "")
+        if payloads:
+            self._jobs.put((self._run_calls, None))
+
+    def answered(self, keys) -> None:
+        with self._lock:
+            self._calls.answered(keys)
+
+    def call(self, function):
+        """Run the function in the worker's thread, after the waiting calls, and return its result."""
+        self._jobs.put((function, future := Future()))
+        return future.result(60)
+
+    def run(self, calls, term=1):
+        """Make one attempt at these calls, and return the report."""
+        self.batches.append(made := CallBatch(term, self._node.log_time, calls))
+        return run_group("default", made, commands=self._commands)
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        self._jobs.put(None)
+        self._thread.join(30)
+        assert not self._thread.is_alive()
+        assert hook_threads.wait(20)
+
+    # As the worker's Proposer
+
+    def propose(self, payloads, timeout, done):
+        self.entries += payloads
+        self._node._work.put(lambda: self._node._append(payloads, done))
+
+    def __getattr__(self, name):
+        return getattr(self._node, name)
+
+    def _main(self) -> None:
+        with proposing_directly(self):
+            for function, future in iter(self._jobs.get, None):
+                if future is None:
+                    function()
+                    continue
+                try:
+                    future.set_result(function())
+                except BaseException as error:  # noqa: BLE001  (call() raises it)
+                    future.set_exception(error)
+            connections.close_all()
+
+    def _run_calls(self) -> None:
+        while not self._is_stopping:
+            with self._lock:
+                calls = self._calls.take(0.0)
+            if not calls:
+                return
+            report = self.run(calls)
+            with self._lock:
+                self._calls.update(report.calls)
+            if report.problem:
+                time.sleep(0.01)

@@ -4,17 +4,15 @@ import sqlite3
 import threading
 
 import pytest
-from django.db import OperationalError, connection, connections, transaction
+from django.db import OperationalError, connection, connections
 
 from raftlog.apply import batch as run_module
 from raftlog.apply import state_machine as apply_module
-from raftlog.backends.sqlite3.apply import deferred_keys
-from raftlog.commands.decorator import Command
-from raftlog.commands.registry import Registry
+from raftlog.backends.sqlite3 import base
 from raftlog.exceptions import ApplyStopped
-from tests.apply.log import apply_all, dump, opened, value_or_failure
+from raftlog.raft.server.ports import APPLIED
+from tests.apply.log import apply_all, dump, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 
 
@@ -48,15 +46,15 @@ def test_an_infrastructure_failure_is_retried_and_changes_nothing(sqlite, monkey
     """After the rollback neither rows nor sessions show the attempt. Then each entry is applied once."""
     machine = new_machine("default")
     log = opened()
-    log.add(commands.add_item, name="nail", stock=9)
-    log.add(commands.take, name="nail", quantity=1)
+    log.add_item("nail")
+    log.add_item("screw")
     seen = []
     monkeypatch.setattr(run_module, "write_applied", Failing(run_module.write_applied, unavailable(), times=3))
     monkeypatch.setattr(
         machine._stopping, "wait", lambda delay: seen.append((machine.healthy, machine.last_error, dump()))
     )
     outcomes = apply_all(machine, log.payloads)
-    assert [value_or_failure(outcome) for outcome in outcomes[1:]] == [4, 8]
+    assert [(outcome.status, outcome.index) for outcome in outcomes[1:]] == [(APPLIED, 4), (APPLIED, 5)]
     assert len(seen) == 3
     for healthy, error, content in seen:
         assert not healthy
@@ -64,7 +62,7 @@ def test_an_infrastructure_failure_is_retried_and_changes_nothing(sqlite, monkey
         assert content["warehouse_item"] == content["raftlog_sessionresult"] == []
     assert machine.healthy
     assert machine.last_error == ""
-    assert Item.objects.get().stock == 8
+    assert Item.objects.count() == 2
 
 
 def test_a_commit_that_went_through_though_it_failed_is_not_repeated(sqlite, monkeypatch):
@@ -75,55 +73,27 @@ def test_a_commit_that_went_through_though_it_failed_is_not_repeated(sqlite, mon
         connections["default"], "commit", Failing(connections["default"].commit, unavailable("gone"), after=True)
     )
     del log.payloads[:]
-    log.add(commands.add_item, name="nail", stock=9)
-    take = log.add(commands.take, name="nail", quantity=1)
-    outcomes = apply_all(machine, [*log.payloads, take])
-    assert [value_or_failure(outcome) for outcome in outcomes] == [4, 8, 8]
-    assert Item.objects.get().stock == 8
+    log.add_item("nail")
+    screw = log.add_item("screw")
+    outcomes = apply_all(machine, [*log.payloads, screw])
+    assert [(outcome.status, outcome.index) for outcome in outcomes] == [(APPLIED, 4), (APPLIED, 5), (APPLIED, 5)]
+    assert Item.objects.count() == 2
     assert machine.healthy
 
 
 def test_a_commit_that_did_not_go_through_is_repeated(sqlite, monkeypatch):
     machine = new_machine("default")
     log = opened()
-    log.add(commands.add_item, name="nail", stock=9)
+    log.add_item("nail")
     monkeypatch.setattr(connections["default"], "commit", Failing(connections["default"].commit, unavailable("gone")))
-    assert value_or_failure(apply_all(machine, log.payloads)[1]) == 4
-
-
-def test_an_infrastructure_failure_that_a_command_swallows_is_still_one(sqlite, monkeypatch):
-    """Another outcome would differ from that of a node with a healthy database."""
-    machine = new_machine("default")
-    attempts = []
-
-    def careless(ctx):
-        attempts.append(ctx.index)
-        try:
-            with transaction.atomic(), connection.cursor() as cursor:
-                connection.connection.set_progress_handler(lambda: len(attempts) < 3, 1)  # interrupts the query
-                try:
-                    cursor.execute("SELECT count(*) FROM warehouse_item")
-                finally:
-                    connection.connection.set_progress_handler(None, 0)
-        except Exception:  # noqa: BLE001
-            return "swallowed"
-        return "well"
-
-    known = Registry()
-    command = Command(careless, name="careless")
-    known.add(command)
-    machine = new_machine("default", commands=known)
-    log = opened()
-    log.add(command)
-    assert value_or_failure(apply_all(machine, log.payloads)[1]) == "well"
-    assert attempts == [4, 4, 4]
+    assert apply_all(machine, log.payloads)[1].status == APPLIED
 
 
 def test_a_locked_database_is_waited_for(sqlite, monkeypatch):
-    monkeypatch.setattr(deferred_keys, "BUSY_TIMEOUT_MS", 1)
+    monkeypatch.setattr(base, "APPLY_BUSY_TIMEOUT_MS", 1)
     machine = new_machine("default")
     log = opened()
-    log.add(commands.add_item, name="nail")
+    log.add_item("nail")
     holder = sqlite3.connect(connection.settings_dict["NAME"], isolation_level=None)
     holder.execute("PRAGMA journal_mode = WAL")
     holder.execute("BEGIN IMMEDIATE")
@@ -135,7 +105,7 @@ def test_a_locked_database_is_waited_for(sqlite, monkeypatch):
             holder.execute("ROLLBACK")
 
     monkeypatch.setattr(machine._stopping, "wait", wait)
-    assert value_or_failure(apply_all(machine, log.payloads)[1]) == 4
+    assert apply_all(machine, log.payloads)[1].status == APPLIED
     assert errors == ["entries 1-4: OperationalError: database is locked"] * 2
     holder.close()
 

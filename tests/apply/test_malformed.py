@@ -13,7 +13,6 @@ from django.db import connection
 from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions import write_set as steps
 from raftlog.apply.transactions.write_set import FORMAT, WriteSet
-from raftlog.commands.registry import registry
 from raftlog.exceptions import InvalidEntry, MalformedEntry, UnknownEntry
 from raftlog.node.validation import check_entry
 from raftlog.raft.consensus.entries import (
@@ -84,7 +83,10 @@ def valid_bodies(vendor):
     yield RESERVE, write_set(steps.Checksum(TABLE, 1, bytes(16)))
     yield FRAGMENT, write_set(steps.Fragment(b"stream", 0, 0, b"data"))
     yield TRANSACTION, write_set(fragments=steps.Fragments(b"stream", 0, 4))
-    yield COMMAND, msgspec.msgpack.decode(commands.add_item.encode({"name": "screw"}, 1 << 20, None))
+    header, body = client_payload(COMMAND, SESSION, 2**62, 0, b""), commands.add_item.encode({"name": "nail"}, 1000)
+    group = steps.CallGroup(1, [steps.CallRecord(header, "warehouse.add_item", body, steps.SKIPPED, b"")])
+    yield TRANSACTION, write_set(insert, steps.EndOfCall(0), delete, group=group, **fields)
+    yield COMMAND, msgspec.msgpack.decode(body)
     yield OPEN_SESSION, "a program"
 
 
@@ -113,7 +115,7 @@ def mutated(body, rng):
 
 def may_be_newer(payload, vendor):
     try:
-        check_entry(payload, vendor=vendor, commands=registry)
+        check_entry(payload, vendor=vendor)
     except InvalidEntry as error:
         return not isinstance(error, MalformedEntry)
     return False
@@ -152,8 +154,6 @@ def test_a_mutated_entry_gets_a_result_or_is_left_to_a_newer_release(database, a
         if isinstance(body, WriteSet):
             body = msgspec.structs.replace(body, base=applied.machine.last_applied - rng.choice([0, 0, 0, 2]))
         payload = applied.payload(kind, mutated(body, rng))
-        if kind == COMMAND and b"warehouse.add_item\x01" not in payload:  # KnownCommands refuses it
-            continue
         if not may_be_newer(payload, database):
             try:
                 apply_all(applied.machine, [payload])
@@ -162,7 +162,7 @@ def test_a_mutated_entry_gets_a_result_or_is_left_to_a_newer_release(database, a
     assert stops == {}
 
 
-@pytest.mark.parametrize("kind", [TRANSACTION, SCHEMA, RESERVE, FRAGMENT, COMMAND])
+@pytest.mark.parametrize("kind", [TRANSACTION, SCHEMA, RESERVE, FRAGMENT])
 def test_an_entry_that_no_release_decodes_fails_without_asking_the_other_hosts(applied, kind):
     applied.machine.watch.is_compared = True  # nothing would end the wait for them
     valid = TRANSACTION, encode(write_set())

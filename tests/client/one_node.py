@@ -11,7 +11,6 @@ from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, use_log
 from tests.apply.conftest import default_database
 from tests.apply.node import OneNode
-from tests.apply.primary import queues_commands
 
 
 def sqlite_settings(directory):
@@ -30,7 +29,7 @@ def one_node(settings, *models, **options):
         made = OneNode(**options)
         propose.set_proposer_factory(lambda: made)
         try:
-            if queues_commands():
+            if connections["default"].vendor == "postgresql":
                 made.become_primary()
             with connections["default"].schema_editor() as editor:
                 for model in models:

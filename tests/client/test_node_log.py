@@ -53,7 +53,7 @@ class Order(models.Model):
 
 
 @command
-def restock_good(ctx, *, name: str, amount: int) -> int:
+def restock_good(*, name: str, amount: int) -> int:
     good, _ = Good.objects.get_or_create(name=name)
     good.stock += amount
     good.save()

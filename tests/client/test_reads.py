@@ -23,7 +23,6 @@ from raftlog.utils import clock
 from tests.apply.conftest import default_database
 from tests.backends import postgresql
 from tests.client.one_node import one_node
-from tests.waiting import wait_until
 
 
 class Note(models.Model):
@@ -42,12 +41,18 @@ HOOKS = []
 
 
 @command
-def add_note(ctx, *, text: str) -> int:
+def add_note(*, text: str) -> int:
     while HOOKS:
         transaction.on_commit(HOOKS.pop())
     if text == "bad":
         raise ValueError(text)
-    return Note.objects.create(pk=ctx.index, text=text).pk
+    return Note.objects.create(text=text).pk
+
+
+@command
+def count_linearizably() -> int:
+    with raftlog.linearizable():
+        return Note.objects.count()
 
 
 @pytest.fixture(
@@ -140,20 +145,15 @@ def test_linearizable_is_refused_inside_a_transaction_and_allowed_around_it(node
                 pytest.fail("entered")
 
 
-def test_linearizable_is_refused_inside_a_command(node):
+def test_linearizable_is_refused_inside_a_command_and_allowed_in_its_hooks(node):
     seen = []
-
-    def hook():
-        try:
-            with raftlog.linearizable():
-                pytest.fail("entered")
-        except raftlog.exceptions.InsideTransaction as error:
-            seen.append(str(error))
-
-    HOOKS.append(hook)
+    count = raftlog.linearizable(lambda: seen.append(Note.objects.count()))
+    HOOKS.append(count)
     add_note.propose(text="look")
-    wait_until(lambda: seen, "the hook has run")  # on PostgreSQL, the caller does not wait for it
-    assert "being applied" in seen[0]
+    node.settle()
+    assert seen == [1]
+    with pytest.raises(raftlog.CommandFailed, match=r"InsideTransaction: .*a command already sees every commit"):
+        count_linearizably.propose()
 
 
 def test_an_unfinished_query_makes_no_linearizable_read_stale(node, engine):

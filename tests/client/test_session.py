@@ -12,7 +12,7 @@ from raftlog.raft.consensus.entries import KEY, OPEN_SESSION, client_header
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, REFUSED, Outcome
 
 
-def take(ctx, *, amount: int) -> int:
+def take(*, amount: int) -> int:
     return amount
 
 

@@ -1,7 +1,19 @@
 """Fixtures: a replicated database, and a node without Raft with the warehouse's commands."""
 
+import itertools
+
+import pytest
+
+import raftlog
+from raftlog.apply.metadata.tables import IdempotencyKey
+from raftlog.commands import group
+from raftlog.commands.registry import registry
 from tests.apply.conftest import database, nails, node, project_database, replicated_sqlite, sqlite
+from tests.apply.warehouse.models import MODELS
+from tests.backends import postgresql
 from tests.backends.conftest import make_database, no_pause_by_chance
+from tests.client.one_node import one_node, sqlite_settings
+from tests.commands.caller import Caller
 
 __all__ = [
     "database",
@@ -13,3 +25,31 @@ __all__ = [
     "replicated_sqlite",
     "sqlite",
 ]
+
+
+@pytest.fixture(params=["sqlite", "postgresql"])
+def leader(request, tmp_path, django_db_blocker, monkeypatch):
+    """A OneNode on each engine. A slow machine does not end its groups early."""
+    monkeypatch.setattr(group, "GROUP_TIME", 60)
+    settings = sqlite_settings(tmp_path) if request.param == "sqlite" else postgresql.settings(0)
+    with django_db_blocker.unblock(), one_node(settings, *MODELS, IdempotencyKey) as made:
+        yield made
+
+
+@pytest.fixture
+def caller(leader):
+    return Caller(leader)
+
+
+@pytest.fixture
+def declare():
+    """A replacement for `@command`, whose commands exist until the end of the test."""
+    declared, numbers = [], itertools.count()
+
+    def declaring(function, **options):
+        declared.append(raftlog.command(**{"name": f"test.{next(numbers)}"} | options)(function))
+        return declared[-1]
+
+    yield declaring
+    for each in declared:
+        registry.remove(each)

@@ -52,10 +52,10 @@ def test_what_is_encoded_comes_back_with_its_type(value):
 
 
 @settings(max_examples=60, deadline=None)
-@given(st.text(), st.integers(1, 2**31), st.dictionaries(st.text(), values, max_size=4))
-def test_a_command_comes_back(name, version, arguments):
-    body = codec.encode_command(name, version, arguments)
-    assert codec.decode_command(body) == codec.CommandBody(name, version, arguments)
+@given(st.text(), st.dictionaries(st.text(), values, max_size=4))
+def test_a_command_comes_back(name, arguments):
+    body = codec.encode_command(name, arguments)
+    assert codec.decode_command(body) == codec.CommandBody(name, arguments)
 
 
 @settings(max_examples=60, deadline=None)
@@ -118,7 +118,7 @@ nested.append(nested)
         (2**64, r"^the value is 18446744073709551616, beyond 64 bits; pass it as str or Decimal"),
         (-(2**63) - 1, "beyond 64 bits"),
         (10**400, "an int of 1329 bits"),
-        ([1, {"a": {1, 2}}], r"^\[1\]\['a'\] is of type builtins.set.*pass sorted"),
+        ([1, {"a": 1j}], r"^\[1\]\['a'\] is of type builtins.complex.*pass str"),
         ({"a": [range(3)]}, r"^\['a'\]\[0\] is of type builtins.range, which cannot be replicated"),
         (Item(id=1), "models.Item, which cannot be replicated; pass its primary key"),
         (1j, "builtins.complex"),

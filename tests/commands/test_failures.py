@@ -93,6 +93,18 @@ def test_a_validation_error_keeps_its_messages_codes_and_parameters():
     assert at_caller(ValidationError(["one", "two"])).messages == ["one", "two"]
 
 
+def test_a_validation_error_that_quotes_a_large_input_keeps_its_fields_and_codes():
+    error = ValidationError({"name": ValidationError("%(value)s is taken", "taken", {"value": "x" * MAX_STATE_BYTES})})
+    arrived = at_caller(error)
+    assert (arrived.message_dict["name"][0][:3], arrived.error_dict["name"][0].code) == ("xxx", "taken")
+
+
+def test_a_declared_exception_group_keeps_its_message_and_describes_its_members():
+    arrived = at_caller(ExceptionGroup("two failed", [KeyError("a"), OSError("b")]))
+    assert (type(arrived), arrived.message) == (ExceptionGroup, "two failed")
+    assert [str(each) for each in arrived.exceptions] == ["KeyError: 'a'", "OSError: b"]
+
+
 def test_a_protected_error_keeps_its_objects():
     (item,) = at_caller(ProtectedError("in use", {Item(id=7, name="nail", stock=3)})).protected_objects
     assert (type(item), item.pk, item.name, item.stock) == (Item, 7, "nail", 3)
@@ -125,7 +137,7 @@ def look_up_discount(code):
 
 @pytest.fixture
 def price(node):
-    def price(ctx, code: str) -> int:
+    def price(code: str) -> int:
         return look_up_discount(code)
 
     registry.add(made := Command(price, name="failures.price"))
@@ -133,11 +145,12 @@ def price(node):
     registry.remove(made)
 
 
-def test_an_undeclared_exception_shows_its_traceback_to_the_caller_and_in_the_log(price, caplog):
+def test_an_undeclared_exception_shows_its_traceback_to_the_caller_and_in_the_log(node, price, caplog):
     with pytest.raises(CommandFailed, match=r"^KeyError: 'secret code'$") as raised:
         price.propose("secret code")
     assert "in look_up_discount" in "".join(traceback.format_exception(raised.value))
     assert raised.value.traceback.splitlines()[1].endswith("in price"), "it begins at the function"
+    node.settle()
     (record,) = [record for record in caplog.records if record.levelname == "ERROR"]
     assert "in look_up_discount" in record.getMessage()
     assert "secret code" not in record.getMessage()
@@ -149,4 +162,5 @@ def test_expected_failures_are_not_logged(nails, caplog):
     with pytest.raises(IntegrityError) as raised:
         commands.add_item.propose(name="nail")
     assert "in add_item" in str(raised.value.__cause__)
+    nails.settle()
     assert caplog.records == []

@@ -8,13 +8,11 @@ from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
 import raftlog
-from raftlog.apply.applying import applying
 from raftlog.client import propose
 from raftlog.client.effects import Effects
 from raftlog.commands import idempotency
 from raftlog.commands import idempotent as idempotent_module
-from raftlog.commands.context import CommandContext
-from raftlog.exceptions import IdempotencyKeyReused, InsideTransaction, InvalidArguments, WriteLockLost
+from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, WriteLockLost
 from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeUnknown
 from raftlog.models import IdempotencyKey
 from tests.backends import cluster as sqlite_cluster
@@ -259,12 +257,19 @@ def test_wrong_use_raises_an_error_that_names_the_mistake(hosts):
         async def never():
             """It is refused when it is decorated."""
 
-    applying.command = CommandContext()
-    try:
-        with pytest.raises(InsideTransaction, match="idempotency_key"), raftlog.idempotent("k"):
-            pass
-    finally:
-        applying.command = None
+
+def test_a_command_may_have_an_idempotent_block(leader, declare):
+    runs = []
+
+    @declare
+    def charge() -> int:
+        with raftlog.idempotent("k") as request:
+            if not request.is_repeat:
+                runs.append(1)
+                request.result = 7
+        return request.result
+
+    assert ([charge.propose(), charge.propose()], runs) == ([7, 7], [1])
 
 
 def test_keys_expire_and_are_removed_by_a_transaction(hosts, monkeypatch):

@@ -10,7 +10,6 @@ import raftlog
 from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.client import propose
 from raftlog.client import session as client_session
-from raftlog.commands.context import CommandContext
 from raftlog.commands.decorator import Command
 from raftlog.commands.registry import registry
 from raftlog.exceptions import (
@@ -47,7 +46,7 @@ def test_a_proposal_returns_the_result_and_the_next_read_sees_it(node):
 
 def test_a_proposal_takes_positional_arguments_if_its_function_does(node):
     @raftlog.command
-    def subtract(ctx, first: int, second: int = 1, *, third: int = 0) -> int:
+    def subtract(first: int, second: int = 1, *, third: int = 0) -> int:
         return first - second - third
 
     try:
@@ -85,7 +84,7 @@ def test_a_declared_exception_with_arguments_of_its_own_keeps_its_text(node):
         def __init__(self, one, two):
             super().__init__(f"{one} and {two}")
 
-    def act(ctx):
+    def act():
         raise TwoArguments(1, 2)
 
     command = Command(act, name="two.arguments", raises=[TwoArguments])
@@ -108,7 +107,7 @@ def test_inside_a_transaction_a_proposal_is_refused_with_the_reason(nails):
 
 
 def test_inside_a_command_a_proposal_is_refused_with_the_reason(node):
-    def outer(ctx):
+    def outer():
         return commands.add_item.propose(name="nail")
 
     command = Command(outer, name="outer")
@@ -271,7 +270,7 @@ def test_an_invalid_proposal_id_is_refused(node, proposal_id):
         raftlog.outcome(proposal_id)
 
 
-def test_a_proposal_that_is_in_the_log_twice_is_applied_once(nails):
+def test_a_proposal_that_is_sent_twice_is_applied_once(nails):
     nails.hold = True
     results = []
     thread = threading.Thread(target=lambda: results.append(commands.take.propose(name="nail", quantity=1)))
@@ -334,8 +333,8 @@ def test_the_limits_come_from_the_settings(node):
 
 
 def test_a_command_needs_no_node_in_a_unit_test(node):
-    assert commands.add_item(CommandContext(index=7), name="screw") == 7
-    assert not node.proposed
+    assert commands.add_item(name="screw") == Item.objects.get().pk
+    assert COMMAND not in [payload[0] for payload in node.proposed]
 
 
 def test_a_host_that_may_lag_does_not_take_an_unknown_session_for_an_ended_one(nails):

@@ -1,4 +1,4 @@
-"""Commands have names, versions and signatures. Arguments that do not fit are refused."""
+"""Commands have names and signatures. Arguments that do not fit are refused."""
 
 import datetime
 import uuid
@@ -10,7 +10,7 @@ import pytest
 from raftlog import command
 from raftlog.commands import codec
 from raftlog.commands.context import CommandContext
-from raftlog.commands.decorator import Command
+from raftlog.commands.decorator import Command, ContextCommand
 from raftlog.commands.registry import Registry, registry
 from raftlog.exceptions import InvalidArguments, PayloadTooLarge
 from tests.apply.warehouse import commands
@@ -18,23 +18,22 @@ from tests.apply.warehouse import commands
 
 def test_the_name_is_the_apps_label_and_the_functions_name():
     assert commands.add_item.name == "warehouse.add_item"
-    assert registry.get("warehouse.add_item", 1) is commands.add_item
-    assert ("warehouse.add_item", 1) in registry.known()
-    assert registry.get("warehouse.add_item", 2) is None
+    assert registry.get("warehouse.add_item") is commands.add_item
+    assert "warehouse.add_item" in registry.known()
+    assert registry.get("add_item") is None
 
 
 def test_outside_of_apps_the_name_is_the_modules():
-    def act(ctx): ...
+    def act(): ...
 
     assert Command(act).name == f"{__name__}.act"
 
 
-def test_a_name_and_version_belong_to_one_function():
+def test_a_name_belongs_to_one_function():
     ours = Registry()
-    ours.add(Command(lambda ctx: 1, name="a"))
-    ours.add(Command(lambda ctx: 2, name="a", version=2))
-    with pytest.raises(TypeError, match=r"the command 'a' version 2 is declared twice: by <Command .*rename one"):
-        ours.add(Command(lambda ctx: 3, name="a", version=2))
+    ours.add(Command(lambda: 1, name="a"))
+    with pytest.raises(TypeError, match=r"the command 'a' is declared twice: by <Command .*rename one"):
+        ours.add(Command(lambda: 2, name="a"))
 
 
 def test_commands_declared_before_the_apps_are_loaded_are_named_later(monkeypatch):
@@ -44,58 +43,65 @@ def test_commands_declared_before_the_apps_are_loaded_are_named_later(monkeypatc
     monkeypatch.setattr(apps, "apps_ready", False)
     ours.add(commands.add_item)
     monkeypatch.undo()
-    assert ours.known() == [("warehouse.add_item", 1)]
+    assert ours.known() == ["warehouse.add_item"]
 
 
 def test_a_command_can_be_called_directly():
-    """A unit test calls the command with a context of its own."""
-
-    def double(ctx, *, number: int) -> int:
-        return number * 2 + ctx.index
+    def double(*, number: int) -> int:
+        return number * 2
 
     made = Command(double, name="double")
-    assert made(CommandContext(index=7), number=3) == 13
+    assert made(number=3) == 6
     assert made.__name__ == "double"
     assert made.__wrapped__ is double
 
 
-async def coroutine(ctx): ...
+def test_a_direct_call_passes_the_context_if_the_command_takes_one():
+    made = ContextCommand(lambda context, number: context.term + number, name="add", takes_context=True)
+    assert made(CommandContext(term=7), 3) == 10
 
 
-def generator(ctx):
+@pytest.mark.parametrize("function", [lambda: None, lambda *, context: None])
+def test_a_command_that_takes_the_context_needs_a_parameter_for_it(function):
+    with pytest.raises(TypeError, match="context"):
+        Command(function, name="x", takes_context=True)
+
+
+async def coroutine(): ...
+
+
+def generator():
     yield
 
 
 @pytest.mark.parametrize(
     ("function", "says"),
     [
-        (lambda: None, "must take the context first"),
-        (lambda *, ctx: None, "must take the context first"),
-        (lambda ctx, *args: None, r"\*args is not supported; name each argument"),
-        (lambda ctx, **options: None, r"\*\*options is not supported"),
+        (lambda *args: None, r"\*args is not supported; name each argument"),
+        (lambda **options: None, r"\*\*options is not supported"),
         (coroutine, "must be a plain function"),
         (generator, "must be a plain function"),
     ],
-    ids=["none", "keyword", "args", "kwargs", "async", "generator"],
+    ids=["args", "kwargs", "async", "generator"],
 )
 def test_functions_that_cannot_be_commands_are_refused(function, says):
     with pytest.raises(TypeError, match=says):
         Command(function, name="x")
 
 
-@pytest.mark.parametrize("kind", [Exception, MemoryError, int, "ValueError"])
+@pytest.mark.parametrize("kind", [SystemExit, int, "ValueError"])
 def test_exceptions_that_cannot_be_declared_are_refused(kind):
     with pytest.raises(TypeError, match=r"raises|cannot be declared"):
-        command(name="never", raises=[kind])(lambda ctx: None)
+        command(name="never", raises=[kind])(lambda: None)
 
 
-def test_a_version_counts_from_one():
-    with pytest.raises(TypeError, match="integer from 1, not 0"):
-        Command(lambda ctx: None, version=0)
+@pytest.mark.parametrize("seconds", [0, -1, 3601, float("nan"), None, "3"])
+def test_an_invalid_time_limit_is_refused(seconds):
+    with pytest.raises(TypeError, match="must be above 0 and at most 3600 seconds"):
+        Command(lambda: None, time_limit=seconds)
 
 
 def everything(
-    ctx,
     *,
     i: int = 0,
     f: float = 0.0,
@@ -131,8 +137,8 @@ def test_arguments_that_fit_are_encoded(arguments):
     body = EVERYTHING.encode(arguments, 1 << 20)
     decoded = codec.decode_command(body)
     sent = decoded.arguments
-    assert (decoded.name, decoded.version) == ("everything", 1)
-    assert sent.keys() == EVERYTHING.arguments.names, "defaults are filled in where it is proposed"
+    assert decoded.name == "everything"
+    assert sent.keys() == arguments.keys(), "the worker fills in the defaults"
     for key, value in arguments.items():
         assert sent[key] == (list(value) if isinstance(value, tuple) else value)
 
@@ -176,7 +182,7 @@ def test_an_argument_too_large_names_size_and_limit():
     says = r"warehouse.add_item: the arguments take \d+ bytes, the limit is 1048576"
     with pytest.raises(PayloadTooLarge, match=says):
         commands.add_item.encode({"name": "x" * (1 << 20)}, 1 << 20)
-    small = Command(lambda ctx, *, text: None, name="small", max_bytes=30)
+    small = Command(lambda *, text: None, name="small", max_bytes=30)
     with pytest.raises(PayloadTooLarge, match="the limit is 30"):
         small.encode({"text": "x" * 30}, 1 << 20)
 
@@ -191,5 +197,5 @@ def test_a_reader_waits_for_a_command_that_is_being_named():
             assert ours._unnamed == [self]
             return "a"
 
-    ours.add(Watched(lambda ctx: 1))
-    assert ours.get("a", 1)
+    ours.add(Watched(lambda: 1))
+    assert ours.get("a")

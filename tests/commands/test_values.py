@@ -20,7 +20,7 @@ from raftlog import command
 from raftlog.commands import codec
 from raftlog.commands.decorator import Command
 from raftlog.commands.registry import decode_result, registry
-from raftlog.commands.values import MAX_DEPTH
+from raftlog.commands.values import MAX_DEPTH, Mismatch
 from raftlog.exceptions import CommandFailed, InvalidArguments
 from tests.apply.warehouse.models import Item
 
@@ -87,7 +87,7 @@ def echo_of(annotation):
     """A command that takes and returns a value with this annotation, and the list of what it has received."""
     received = []
 
-    def echo(ctx, value):
+    def echo(value):
         received.append(value)
         return value
 
@@ -115,6 +115,7 @@ ARRIVING = [
     (Status, Status.PAID),
     (dict[Kind, list[Status]], {Kind.CHARGE: [Status.PAID]}),
     (Line, LINE),
+    (set[Kind], {Kind.REFUND}),
     (tuple[Kind, Point], (Kind.CHARGE, Point(1, 2))),
     (Address, {"city": "Ulm", "street": "Main"}),
     (Literal["a", "b"], "b"),
@@ -140,7 +141,7 @@ def test_a_value_reaches_the_function_and_its_caller_as_it_was_sent(node, regist
 def test_an_equal_value_of_a_related_type_arrives_as_the_annotated_type(annotation, sent, arrives):
     echo, _ = echo_of(annotation)
     plain = codec.decode_command(echo.encode({"value": sent}, 1 << 20)).arguments
-    assert repr(echo.arguments.restore(plain)) == repr({"value": arrives})
+    assert repr(echo.arguments.receive(plain)) == repr({"value": arrives})
 
 
 @pytest.mark.parametrize(
@@ -177,7 +178,6 @@ def test_a_value_that_would_change_is_refused_as_an_argument_and_as_a_result(ann
         ("list[Item] | None", "Item cannot be replicated"),
         (WithItem, "Item cannot be replicated"),
         (complex, "complex cannot be replicated; use a dataclass"),
-        (set[int], "use a list"),
         (Line | Offer, "unions may not contain more than one"),
     ],
 )
@@ -197,7 +197,7 @@ def test_a_value_is_refused_long_before_it_could_exceed_a_nodes_recursion_limit(
 
 
 def test_a_model_is_refused_as_the_annotation_of_a_result():
-    def find(ctx) -> Item: ...
+    def find() -> Item: ...
 
     with pytest.raises(TypeError, match="the annotation of the result is not supported"):
         command(find)
@@ -205,22 +205,28 @@ def test_a_model_is_refused_as_the_annotation_of_a_result():
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="this Python evaluates annotations at once")
 def test_a_deferred_annotation_may_name_a_class_that_is_defined_later():
-    source = "def book(ctx, kinds: list[Later], user: OnlyForTypeCheckers = None) -> Later: ..."
+    source = "def book(kinds: list[Later], user: OnlyForTypeCheckers = None) -> Later: ..."
     exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
     book = Command(namespace["book"], name="shop.book")
     namespace["Later"] = Kind
-    assert book.arguments.restore({"kinds": [2], "user": 7}) == {"kinds": [Kind.REFUND], "user": 7}
+    assert book.arguments.receive({"kinds": [2], "user": 7}) == {"kinds": [Kind.REFUND], "user": 7}
+
+
+def test_a_set_is_not_turned_into_a_list():
+    echo, _ = echo_of(list[int])
+    with pytest.raises(raftlog.exceptions.InvalidArguments, match="would arrive as"):
+        echo.encode({"value": {1, 2}}, 1000)
 
 
 def test_a_default_of_none_makes_a_parameter_optional():
-    def annotate(ctx, note: str = None): ...  # noqa: RUF013
+    def annotate(note: str = None): ...  # noqa: RUF013
 
-    assert codec.decode_command(Command(annotate, name="x").encode({}, 100)).arguments == {"note": None}
+    assert codec.decode_command(Command(annotate, name="x").encode({"note": None}, 100)).arguments == {"note": None}
 
 
 def test_a_result_that_does_not_fit_rolls_its_command_back(node, register):
-    def add(ctx) -> int:
-        return Item.objects.create(id=ctx.index, name="nail").name
+    def add() -> int:
+        return Item.objects.create(name="nail").name
 
     with pytest.raises(CommandFailed, match="Expected `int`, got `str`"):
         register(Command(add, name="values.add")).propose()
@@ -243,8 +249,9 @@ def test_a_process_without_the_command_never_gets_a_bare_value():
 
 def test_a_member_that_this_code_lacks_is_a_mismatch():
     echo, _ = echo_of(Kind)
-    assert echo.arguments.mismatch({"value": 2}) == ""
-    assert echo.arguments.mismatch({"value": 3}) == "has an annotation for 'value' that the argument does not fit"
+    assert echo.arguments.receive({"value": 2}) == {"value": Kind.REFUND}
+    with pytest.raises(Mismatch, match="has an annotation for 'value' that"):
+        echo.arguments.receive({"value": 3})
 
 
 def test_a_dataclass_that_rejects_its_fields_only_later_fails_the_call_and_not_the_node(node, register, monkeypatch):

@@ -6,6 +6,7 @@ import pytest
 
 from raftlog import contrib
 from raftlog.client import propose
+from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.contrib.locks import models, renew
 from raftlog.utils import clock
 from tests.apply.conftest import postgresql_database, sqlite_database
@@ -42,13 +43,14 @@ def lock_tables(vendor, directory):
 @contextlib.contextmanager
 def live_node():
     before = propose._process.factory
-    node = LiveNode()
-    propose.set_proposer_factory(lambda: node)
-    try:
-        yield node
-    finally:
-        node.stop()
-        propose.set_proposer_factory(before)
+    with log_replaced("default", NodeLog()):
+        node = LiveNode()
+        propose.set_proposer_factory(lambda: node)
+        try:
+            yield node
+        finally:
+            node.stop()
+            propose.set_proposer_factory(before)
 
 
 @pytest.fixture(scope="module")

@@ -31,15 +31,19 @@ def log(tmp_path, django_db_blocker):
 
 
 class Log:
-    """Runs commands as the log would, with index, term and log time."""
+    """Runs commands as a worker would, with a term and a log time."""
 
     def __init__(self):
-        self.index, self.term, self.time = 10, 1, START
+        self.term, self.time = 1, START
 
     def run(self, command, **arguments):
-        self.index += 1
+        context = [CommandContext(term=self.term, log_time=self.time)] if command.takes_context else []
         with transaction.atomic():
-            return command(CommandContext(index=self.index, term=self.term, log_time=self.time), **arguments)
+            return command(*context, **arguments)
+
+    @property
+    def counter(self):
+        return LockClock.objects.get().counter
 
     def wait(self, seconds):
         self.time += int(seconds * SECOND)
@@ -74,8 +78,8 @@ def waiting():
     return list(Claim.objects.filter(token=None).order_by("ticket").values_list("owner", flat=True))
 
 
-def test_a_free_lock_is_given_with_the_entrys_index_as_token(log):
-    assert log.acquire("a")["token"] == 11
+def test_a_free_lock_is_given_with_the_counter_as_token(log):
+    assert log.acquire("a")["token"] == 1
     assert log.acquire("b") == {"token": 0, "elapsed": 0, "ahead": 0}
     assert log.acquire("c")["ahead"] == 1
 
@@ -98,7 +102,7 @@ def test_an_expired_lock_goes_to_the_first_waiter(log):
     log.wait(0.1)
     assert log.acquire("c", queue_ttl=60)["token"] == 0  # b came before c
     taken = log.acquire("b")
-    assert taken["token"] == log.index
+    assert taken["token"] == log.counter
     assert log.renew("a") == []  # a has lost it for good
 
 
@@ -136,14 +140,14 @@ def test_a_new_leader_whose_clock_is_ahead_expires_no_lock(log):
 def test_a_silent_holder_loses_the_lock_even_if_the_lock_clock_stands_still(log):
     """In a cluster of one voter without a node process, each process leads for a moment only."""
     log.acquire("a")
-    seen = {"a": log.index}
+    seen = {"a": log.counter}
     log.new_leader()
     log.renew("a")
     assert log.acquire("b", silent=seen)["token"] == 0  # a has been renewed since
-    seen = {"a": log.index - 1}
+    seen = {"a": log.counter - 1}
     log.new_leader()
-    assert log.acquire("b", silent=seen)["token"] == log.index
-    assert log.acquire("b", silent={"b": log.index})["token"]  # nobody forgets himself
+    assert log.acquire("b", silent=seen)["token"] == log.counter
+    assert log.acquire("b", silent={"b": log.counter})["token"]  # nobody forgets himself
 
 
 def test_a_semaphore_has_as_many_holders_as_its_limit(log):
@@ -181,14 +185,14 @@ def test_sqlite_and_postgresql_give_the_same_answers(database):
     log.wait(11)
     answers += [log.renew("a"), log.acquire("d", limit=2), log.release("d", "a"), log.acquire("e")]
     assert answers == [
-        {"token": 11, "elapsed": 0, "ahead": 0},
+        {"token": 1, "elapsed": 0, "ahead": 0},
         {"token": 0, "elapsed": 0, "ahead": 0},
         {"token": 0, "elapsed": 0, "ahead": 1},
         ["a"],
         [],
-        {"token": 16, "elapsed": 11 * SECOND, "ahead": 0},
+        {"token": 6, "elapsed": 11 * SECOND, "ahead": 0},
         1,
-        {"token": 18, "elapsed": 11 * SECOND, "ahead": 0},
+        {"token": 7, "elapsed": 11 * SECOND, "ahead": 0},
     ]
     log.run(commands.complete, name="x", owner="e", key="k")
     assert Done.objects.count() == 1
@@ -201,7 +205,7 @@ def test_a_lock_lasts_no_longer_when_log_time_is_set_back(log):
     log.wait(-3600)
     assert log.renew("b") == []
     log.wait(5)
-    assert log.acquire("b") == {"token": log.index, "elapsed": 11 * SECOND, "ahead": 0}
+    assert log.acquire("b") == {"token": log.counter, "elapsed": 11 * SECOND, "ahead": 0}
 
 
 def test_a_holder_stops_in_time_even_if_log_time_runs_at_its_fastest():
@@ -215,10 +219,10 @@ def test_the_entry_of_a_release_gives_the_lock_to_the_first_waiter(log):
     log.wait(1)
     assert log.release("a") == 1
     claim = Claim.objects.get(token__isnull=False)
-    assert (claim.owner, claim.token, claim.ttl, claim.renewed) == ("b", log.index, 5 * SECOND, log.index)
+    assert (claim.owner, claim.token, claim.ttl, claim.renewed) == ("b", log.counter, 5 * SECOND, log.counter)
     assert claim.expires_at == 6 * SECOND
     assert waiting() == ["c"]
-    token = log.index
+    token = log.counter
     assert log.acquire("b")["token"] == token  # b keeps its token when it asks again
 
 
@@ -312,7 +316,7 @@ class LocksModel(RuleBasedStateMachine):
         if owner in self.holders:
             expected = self.holders[owner][0]
         elif place < self.limit - len(self.holders):
-            expected = self.log.index
+            expected = self.log.counter
             assert expected > self.newest  # tokens grow
             self.newest = expected
             self.waiters = [waiter for waiter in self.waiters if waiter[0] != owner]
@@ -325,15 +329,15 @@ class LocksModel(RuleBasedStateMachine):
             if kept:
                 kept[0][1] = self.now + 6 * SECOND * waits
                 self.asked[owner] = asked_at
-                self.renewed[owner] = self.log.index
+                self.renewed[owner] = self.log.counter
             elif waits:
                 self.waiters.append([owner, self.now + 6 * SECOND])
                 self.asked[owner] = asked_at
-                self.renewed[owner] = self.log.index
+                self.renewed[owner] = self.log.counter
         assert answer == {"token": expected, "elapsed": self.now, "ahead": 0 if expected else place}
         if expected:
             self.holders[owner] = (expected, self.now + 10 * SECOND)
-            self.renewed[owner] = self.log.index
+            self.renewed[owner] = self.log.counter
             self.beliefs[owner] = asked_at + 10 * SURE
 
     @precondition(lambda self: self.holders)
@@ -344,7 +348,7 @@ class LocksModel(RuleBasedStateMachine):
         assert self.log.renew(*owners) == held
         for owner in held:
             self.holders[owner] = (self.holders[owner][0], self.now + 10 * SECOND)
-            self.renewed[owner] = self.log.index
+            self.renewed[owner] = self.log.counter
             self.beliefs[owner] = max(self.real + 10 * SURE, self.beliefs.get(owner, 0.0))
 
     @rule(owner=OWNERS)
@@ -358,10 +362,10 @@ class LocksModel(RuleBasedStateMachine):
             self.tick()
             if self.waiters:
                 first = self.waiters.pop(0)[0]
-                self.holders[first] = (self.log.index, self.now + 10 * SECOND)
-                self.renewed[first] = self.log.index
-                assert self.log.index > self.newest  # tokens grow
-                self.newest = self.log.index
+                self.holders[first] = (self.log.counter, self.now + 10 * SECOND)
+                self.renewed[first] = self.log.counter
+                assert self.log.counter > self.newest  # tokens grow
+                self.newest = self.log.counter
                 if self.limit == 1:
                     others = [until for other, until in self.beliefs.items() if other != first]
                     assert all(until <= self.real for until in others), "somebody else is still sure to hold it"
@@ -393,10 +397,14 @@ def test_locks_do_the_same_as_the_model_and_have_one_sure_holder(log, machine):
 def test_the_model_finds_locks_that_expire_by_log_time_alone(log, monkeypatch):
     """Without the lock clock, a new leader whose wall clock is ahead would make locks expire early."""
 
-    def tick(ctx):
-        Claim.objects.filter(expires_at__lte=ctx.log_time - START).delete()
-        LockClock.objects.all().delete()
-        return ctx.log_time - START
+    def tick(context):
+        clock = real_tick(context)
+        clock.elapsed = context.log_time - START
+        Claim.objects.filter(expires_at__lte=clock.elapsed).delete()
+        clock.save()
+        return clock
+
+    real_tick = commands.tick
 
     class Believed(LocksModel):
         def tick(self):

@@ -22,6 +22,7 @@ from raftlog.contrib.locks.models import Claim, Done
 from raftlog.exceptions import NoLeader
 from raftlog.management.raft import only_on_leader
 from raftlog.utils import clock
+from raftlog.utils.staleness import local_reads
 from tests.waiting import wait_until
 
 
@@ -107,7 +108,8 @@ def test_a_lost_lock_ends_the_command_and_gives_exit_code_76(lock_node, tmp_path
     code, _, errors = raft("lock", "x", "--ttl", "2", "--", "sh", "-c", script)
     took = clock.monotonic() - began
     thread.join()
-    row = Claim.objects.get(name="x")
+    with local_reads():
+        row = Claim.objects.get(name="x")
     lock_node.unavailable = False
     assert code == 76
     assert log.read_text().split()[:2] == ["started", "term"]

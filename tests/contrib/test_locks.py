@@ -20,6 +20,7 @@ from raftlog.contrib.locks.models import Claim, NewestToken
 from raftlog.exceptions import InsideTransaction, NodeDiverged, NodeUnavailable, NotMigrated
 from raftlog.models import IdempotencyKey
 from raftlog.utils import clock
+from raftlog.utils.staleness import local_reads
 from tests.waiting import wait_until
 
 HELD = Claim.objects.filter(token__isnull=False)
@@ -185,7 +186,8 @@ def test_a_holder_that_cannot_renew_stops_before_the_lock_expires(lock_node):
     def lose(lease):
         lock_node.unavailable = True
         wait_until(lambda: not lease.is_valid)
-        assert HELD.filter(token=lease.token).exists()
+        with local_reads():
+            assert HELD.filter(token=lease.token).exists()
         wait_until(lambda: lost)
         lock_node.unavailable = False
         clock.sleep(0.3)

@@ -10,11 +10,8 @@ from django.db import IntegrityError, connection, connections, models, transacti
 from django.db.transaction import TransactionManagementError
 
 from raftlog import retry_on_conflict
-from raftlog.commands.context import CommandContext
 from raftlog.contrib import sequences
-from raftlog.contrib.sequences import api
 from raftlog.contrib.sequences.models import Sequence
-from tests.apply.log import START
 from tests.contrib.databases import inline, make_tables, node, node_file, postgresql  # noqa: F401
 
 NEW_YEAR = datetime.date(2026, 12, 31), datetime.date(2027, 1, 1)
@@ -66,18 +63,6 @@ def test_a_number_outside_a_transaction_is_refused(database):
     with pytest.raises(TransactionManagementError, match=r"with transaction\.atomic\(\):"):
         sequences.next_number("invoice")
     assert sequences.last_number("invoice") == 0
-
-
-def test_a_command_allocates_by_its_context(database, monkeypatch):
-    ctx = CommandContext(index=7, log_time=START)
-    assert [sequences.allocate(ctx, "invoice"), sequences.allocate(ctx, "invoice")] == [1, 2]
-    assert sequences.allocate(ctx, "invoice", restart="month") == 1
-    monkeypatch.setattr(api, "is_applying", lambda: True)
-    with (
-        pytest.raises(TransactionManagementError, match=r"sequences\.allocate\(ctx, 'invoice'\)"),
-        transaction.atomic(),
-    ):
-        sequences.next_number("invoice")
 
 
 def test_a_sequence_starts_over_with_its_period(database):
@@ -216,8 +201,8 @@ def test_commands_allocate_through_the_log(node):  # noqa: F811
     from raftlog.commands.decorator import Command
     from raftlog.commands.registry import registry
 
-    def number(ctx, *, fail: bool = False) -> int:
-        allocated = sequences.allocate(ctx, "invoice")
+    def number(*, fail: bool = False) -> int:
+        allocated = sequences.next_number("invoice")
         if fail:
             raise IntegrityError("no")
         return allocated

@@ -1,8 +1,5 @@
 """The bank's commands keep money: nothing is overdrawn, made or lost."""
 
-import datetime
-from types import SimpleNamespace
-
 import pytest
 from django.db import IntegrityError, transaction
 
@@ -10,28 +7,22 @@ from demo_site.bank.commands import NotEnoughMoney, open_account, transfer
 from demo_site.bank.models import Account, Transfer
 
 pytestmark = pytest.mark.django_db
-NOW = datetime.datetime(2026, 1, 2, tzinfo=datetime.UTC)
-
-
-def at(index):
-    return SimpleNamespace(index=index, now=NOW)
 
 
 @pytest.fixture
 def accounts():
-    open_account(at(1), name="ada", balance=100)
-    open_account(at(2), name="bob")
+    open_account(name="ada", balance=100)
+    open_account(name="bob")
 
 
 def balances():
     return dict(Account.objects.values_list("name", "balance"))
 
 
-def test_a_transfer_moves_money_and_takes_number_and_time_from_the_log(accounts):
-    assert transfer(at(7), source="ada", target="bob", amount=30, reference="r") == 7
+def test_a_transfer_moves_money_and_returns_its_number(accounts):
+    number = transfer(source="ada", target="bob", amount=30, reference="r")
     assert balances() == {"ada": 70, "bob": 30}
-    made = Transfer.objects.get()
-    assert (made.number, made.reference, made.made_at, made.amount) == (7, "r", NOW, 30)
+    assert list(Transfer.objects.values_list("number", "reference", "amount")) == [(number, "r", 30)]
 
 
 @pytest.mark.parametrize(
@@ -46,14 +37,14 @@ def test_a_transfer_moves_money_and_takes_number_and_time_from_the_log(accounts)
 )
 def test_what_cannot_be_transferred_changes_nothing(accounts, arguments, error):
     with pytest.raises(error):
-        transfer(at(7), **arguments)
+        transfer(**arguments)
     assert balances() == {"ada": 100, "bob": 0}
     assert not Transfer.objects.exists()
 
 
 def test_a_name_that_is_taken_is_refused(accounts):
     with pytest.raises(IntegrityError), transaction.atomic():
-        open_account(at(3), name="ada")
+        open_account(name="ada")
     with pytest.raises(ValueError, match="negative"):
-        open_account(at(4), name="eve", balance=-1)
+        open_account(name="eve", balance=-1)
     assert set(balances()) == {"ada", "bob"}

@@ -9,23 +9,25 @@ import raftlog
 from raftlog import Change, ChangedRow, FeedReset
 from raftlog.apply.metadata import changes as stored
 from raftlog.client.waits import Reporter
+from raftlog.commands import group
 from raftlog.commands.decorator import command
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
+from tests.commands.caller import Caller
 from tests.feed.models import Article, Page, Vote
 
 
 @command
-def publish(ctx, *, title: str, views: int = 0) -> int:
-    article, _ = Article.objects.get_or_create(title=title, defaults={"id": ctx.index})
+def publish(*, title: str, views: int = 0) -> int:
+    article, _ = Article.objects.get_or_create(title=title)
     article.views = views
     article.save()
     return article.pk
 
 
 @command
-def publish_and_fail(ctx, *, title: str) -> None:
-    Article.objects.create(id=ctx.index, title=title)
-    Article.objects.create(id=ctx.index + 1, title=title)
+def publish_and_fail(*, title: str) -> None:
+    Article.objects.create(title=title)
+    Article.objects.create(title=title)
 
 
 def changes_after(since, **options):
@@ -44,7 +46,8 @@ def test_a_transaction_is_one_change_with_keys_and_changed_columns(any_node):
     start = any_node.machine.last_applied
     article = Article.objects.create(title="ale", views=1)
     [change] = changes_after(start)
-    assert change == Change(any_node.machine.last_applied, (ChangedRow(ARTICLE, "insert", (article.pk,)),), "", True)
+    index = any_node.machine.last_applied
+    assert change == Change(index, (ChangedRow(ARTICLE, "insert", (article.pk,)),), "", True, index)
     assert (change.rows[0].pk, change.rows[0].model) == (article.pk, Article)
     with transaction.atomic():
         Article.objects.filter(pk=article.pk).update(views=5)
@@ -64,15 +67,34 @@ def test_the_change_of_a_command_has_the_commands_name(any_node):
     start = any_node.machine.last_applied
     key = publish.propose(title="ale", views=3)
     [change] = changes_after(start)
-    assert (change.command, change.from_here) == (publish.name, False)
-    assert set(change.rows) == {
-        ChangedRow(ARTICLE, "insert", (key,)),
-        ChangedRow(ARTICLE, "update", (key,), ("views",)),
-    }
+    assert (change.command, change.from_here) == (publish.name, True)  # the worker is a thread of this process
+    assert ChangedRow(ARTICLE, "insert", (key,)) in change.rows
+    with transaction.atomic():
+        publish(title="beer", views=3)
+    [of_transaction] = changes_after(change.index)
+    assert [(row.operation, row.columns) for row in change.rows] == [
+        (row.operation, row.columns) for row in of_transaction.rows
+    ]
     publish.propose(title="ale", views=3)
     with pytest.raises(IntegrityError):
         publish_and_fail.propose(title="stout")
-    assert changes_after(change.index) == []
+    assert changes_after(of_transaction.index) == []
+
+
+def test_each_call_of_a_group_is_a_change_and_a_reader_that_resumes_between_them_misses_none(any_node, monkeypatch):
+    monkeypatch.setattr(group, "GROUP_TIME", 60)
+    caller = Caller(any_node)
+    start = any_node.machine.last_applied
+    calls = [(publish, "ale"), (publish_and_fail, "stout"), (publish, "beer")]
+    ale, _, beer = caller.together(*(caller.call(function, title=title) for function, title in calls))
+    first, second = changes_after(start)
+    assert [(change.command, {row.pk for row in change.rows}) for change in (first, second)] == [
+        (publish.name, {ale}),
+        (publish.name, {beer}),
+    ]
+    assert first.entry_index == second.entry_index == second.index
+    assert second in changes_after(first.index)
+    assert changes_after(second.index) == []
 
 
 def test_an_update_with_the_same_values_makes_no_change(any_node):

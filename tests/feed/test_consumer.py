@@ -297,7 +297,7 @@ def test_a_browser_gets_a_reset_when_the_log_goes_back(node):
         (queue,) = channels._broadcasts[asyncio.get_running_loop()]._queues
         queue.put_nowait(FeedReset(500))
         assert await browser.receive_json_from(5) == {"type": "reset", "index": 500}
-        queue.put_nowait(Change(501, (ChangedRow(Article._meta.db_table, "insert", (7,)),)))
+        queue.put_nowait(Change(501, (ChangedRow(Article._meta.db_table, "insert", (7,)),), entry_index=501))
         assert (await browser.receive_json_from(5))["index"] == 501
         await browser.disconnect()
 

@@ -155,9 +155,9 @@ def payloads():
     def proposed(kind, body):
         return kinds.client_payload(kind, bytes(range(16)), 7, 5, body)
 
-    def writes(kind, *steps, flags=0):
+    def writes(kind, *steps, flags=0, group=None):
         body = write_set.WriteSet(
-            write_set.FORMAT, 41, flags, [("shop_item", b"digest")], list(steps), ["shop_tag"], []
+            write_set.FORMAT, 41, flags, [("shop_item", b"digest")], list(steps), ["shop_tag"], [], group=group
         )
         return proposed(kind, write_set.encode_write_set(body))
 
@@ -178,15 +178,20 @@ def payloads():
         0.5,
         "é",
         (1, 2),
-        codec.TypedResult("shop.add", 2, "paid"),
+        codec.TypedResult("shop.add", "paid"),
+        {1, 2},
+        frozenset({3}),
     ]
     values += [noon.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]
     rows = [write_set.Inserts(0, [[1, "nail"]]), write_set.Updates(0, [1], [[2, b"old", "bolt"]])]
+    call = codec.encode_command("shop.add", {"all": values}, codec.Keyed("s", "k", b"d"), codec.Locale("de", "UTC"))
+    record = write_set.CallRecord(proposed(kinds.COMMAND, b""), "shop.add", call, 0, codec.encode(7))
     return [
         kinds.NO_OP_PAYLOAD,
         encode_configuration(Configuration("c" * 32, {n: Server(f"ws://{n}") for n in "ab"}, ("a",), (), ("b",))),
         proposed(kinds.OPEN_SESSION, b"manage.py"),
-        proposed(kinds.COMMAND, codec.encode_command("shop.add", 2, {"all": values}, codec.Keyed("s", "k", b"d"))),
+        proposed(kinds.COMMAND, call),
+        writes(kinds.TRANSACTION, *rows, write_set.EndOfCall(0), group=write_set.CallGroup(3, [record])),
         writes(kinds.TRANSACTION, *rows, write_set.Deletes(0, [[3, b"old"]])),
         writes(kinds.TRANSACTION, write_set.Addition("shop_item", '"id" = ?', [2], 1, {"stock": -1}, {"name": "nut"})),
         writes(kinds.SCHEMA, write_set.Statement("DROP TABLE shop_tag", []), flags=write_set.HAS_STATEMENTS),

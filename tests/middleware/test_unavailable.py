@@ -46,7 +46,7 @@ class SessionStore(DatabaseSessions):
 
 
 @command
-def note_down(ctx, *, text: str) -> int:
+def note_down(*, text: str) -> int:
     return Leaflet.objects.create(text=text).pk
 
 

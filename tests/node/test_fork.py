@@ -25,7 +25,7 @@ from raftlog import command
 from raftlog.contrib.sequences.models import Sequence
 
 @command
-def add(ctx, *, count: int) -> int:
+def add(*, count: int) -> int:
     views, _ = Sequence.objects.get_or_create(key="views")
     Sequence.objects.filter(key="views").update(last=F("last") + count)
     return views.last + count
@@ -144,7 +144,7 @@ from raftlog import command
 from raftlog.contrib.sequences.models import Sequence
 
 @command
-def add(ctx, *, key: str) -> None:
+def add(*, key: str) -> None:
     Sequence.objects.create(key=key, last=1)
 
 loads = threading.Event()

@@ -30,7 +30,7 @@ class Writer:
 
     def write(self, *values):
         for value in values:
-            body = codec.encode_command("bench.write_row", 1, {"value": value})
+            body = codec.encode_command("bench.write_row", {"value": value})
             outcome = self.session.submit(body, TIMEOUT).wait(TIMEOUT + 1)
             assert outcome.status == APPLIED
 

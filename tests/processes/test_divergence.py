@@ -23,7 +23,7 @@ TABLE = "bank_account"
 SHELL = ("shell", "-v", "0", "-c")
 IMPORTS = """
 from demo_site.bank.models import Account
-from tests.processes.dice.commands import boast, throw, unhash
+from tests.processes.dice.commands import throw
 """
 
 
@@ -125,25 +125,24 @@ def assert_kept_apart(cluster, victim):
     assert "has diverged" in " ".join(shown.split())
 
 
-def heal(cluster, victim, *, copy_from=None):
+def heal(cluster, victim):
     """Heal the node as the error and docs/operations.md say."""
     node = cluster[victim]
-    copied = node.database.with_name("copy.sqlite3")
-    if copy_from is not None:
-        source, target = sqlite3.connect(copy_from.database), sqlite3.connect(copied)
-        source.backup(target)
-        source.close()
-        target.close()
     assert node.stop() == 0
     for suffix in ("", "-wal", "-shm"):
         node.database.with_name(node.database.name + suffix).unlink(missing_ok=True)
-    if copy_from is not None:
-        copied.rename(node.database)
     node.start()
 
 
 UPDATE = f"UPDATE {TABLE} SET balance = 777 WHERE name = 'account 3'"
 INSERT = f"INSERT INTO {TABLE} (id, name, balance, paid_in) VALUES (5000, 'by hand', 1, 1)"
+# A large statement leaves its table without a checksum.
+LARGE_UPDATE = """
+from django.db.models import F
+from raftlog.sql import large_statements
+large_statements.LARGE_ROWS = 5
+Account.objects.update(paid_in=F("balance") * 2)
+"""
 DELETE = f"DELETE FROM {TABLE} WHERE name = 'account 4'"
 
 
@@ -157,7 +156,7 @@ def test_a_row_edited_by_hand_is_found_and_named(cluster, role, sql, name, missi
     began = clock.monotonic()
     edit(cluster[victim], sql)
     found = wait_for_divergence(cluster, victim, began)
-    assert (found["cause"], found["tables"], found["command"]) == ("not by an entry", [TABLE], "")
+    assert (found["cause"], found["tables"]) == ("not by an entry", [TABLE])
     (row,) = found["rows"]
     assert (row["table"], row["missing"]) == (TABLE, missing)
     assert row["key"] == [5000] or sql != INSERT
@@ -181,7 +180,7 @@ def test_a_process_with_the_stock_engine_is_reported_as_the_likely_cause(cluster
 
 def test_an_edit_of_an_unhashed_table_is_found_when_the_majority_has_established_its_checksum(cluster):
     victim = roles(cluster)[0]
-    cluster[victim].manage(*SHELL, f"{IMPORTS}\nunhash.propose()", timeout=BOUND)
+    cluster[victim].manage(*SHELL, IMPORTS + LARGE_UPDATE, timeout=BOUND)
     edit(cluster[victim], f"UPDATE {TABLE} SET balance = -1 WHERE name = 'account 7'")
     statuses = cluster.wait_for(lambda found: bool(found[victim] and found[victim]["divergence"]), BOUND, "it knows")
     assert [name for name, status in statuses.items() if status and status["divergence"]] == [victim]
@@ -206,28 +205,12 @@ def test_a_row_edited_while_the_node_was_down_is_found_when_it_is_back(cluster):
     heal(cluster, victim)
 
 
-@pytest.mark.parametrize(
-    ("role", "call", "name"),
-    [(0, "throw.propose(name='account 5', on='{victim}')", "throw"), (1, "boast.propose(on='{victim}')", "boast")],
-    ids=["rows, on the leader", "what it returns, on a follower"],
-)
-def test_a_command_that_is_not_deterministic_is_found_and_named(cluster, role, call, name):
-    victim = roles(cluster)[role]
-    by = next(node for node in cluster if node.node_id != victim)
-    by.manage(*SHELL, f"{IMPORTS}\n{call.format(victim=victim)}", timeout=BOUND)
-    applied = by.status(timeout=10)["last_applied"]
-    began = clock.monotonic()
-    found = wait_for_divergence(cluster, victim, began)
-    assert (found["cause"], found["command"].rpartition(".")[2], found["version"]) == (
-        *("command", name, 3 if name == "throw" else 1),
-    )
-    assert found["is_exact"]
-    assert found["index"] <= applied
-    rows = [(row["table"], row["columns"]) for row in found["rows"]]
-    assert rows == ([(TABLE, ["balance"])] if name == "throw" else [])
-    assert_serves_no_reads(cluster[victim])
-    # Replayed, the command would do it again: so the third gets a copy of what the others have.
-    heal(cluster, victim, copy_from=by)
+def test_a_command_that_is_not_deterministic_leaves_the_hosts_equal(cluster):
+    thrown = int(cluster.followers[0].shell(f"{IMPORTS}\nprint(throw.propose(name='account 5'))"))
+    cluster.wait_all_applied(timeout=BOUND)
+    assert [node.query(f"SELECT balance FROM {TABLE} WHERE name = 'account 5'") for node in cluster] == [
+        [(thrown,)]
+    ] * 3
 
 
 CREATE = """

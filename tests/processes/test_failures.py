@@ -8,7 +8,6 @@ from tests.processes.failures import directories, members, processes
 from tests.processes.failures.operator import Operator
 from tests.processes.failures.provoked import PROVOKED
 from tests.processes.failures.table import read_table
-from tests.processes.frail import NEWER_CODE
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
 
 pytestmark = pytest.mark.processes
@@ -43,7 +42,7 @@ def operators(tmp_path_factory):
 
 
 def start_cluster(directory):
-    cluster = HostCluster(3, directory, settings_module="tests.processes.frail_settings", environment={NEWER_CODE: "1"})
+    cluster = HostCluster(3, directory, settings_module="tests.processes.frail_settings")
     for node in cluster:
         node.environment[ENVIRONMENT_VARIABLE] = str(directory / f"{node.node_id}.faults.json")
     cluster.begin("--run-syncdb")

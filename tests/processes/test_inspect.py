@@ -8,10 +8,12 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from tests.hosts import HostCluster
-from tests.processes.test_upgrade import BOUND, install, shell
+from tests.processes.upgrade.releases import install
 
 pytestmark = pytest.mark.long("scenarios")
 
+BOUND = 120.0  # seconds for anything
+IMPORTS = "from upgraded_shop.commands import buy; from upgraded_shop.models import Item"
 TABLE = "upgraded_shop_item"
 
 
@@ -20,10 +22,10 @@ def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("inspect")
     with HostCluster(3, directory, settings_module="tests.processes.upgrade.settings") as made:
         for node in made:
-            install(node, "v2")
+            install(node, 0)
         made.begin()
-        code = "[Item.objects.create(name=f'item {n}', stock=n) for n in range(3)]; add.propose(name='screw', stock=9)"
-        shell(made["a"], code)
+        code = "[Item.objects.create(name=f'item {n}', stock=n) for n in range(3)]; buy.propose('screw', -9)"
+        made["a"].shell(f"{IMPORTS}\n{code}")
         made.wait_all_applied(timeout=BOUND)
         yield made
 
@@ -47,15 +49,12 @@ def test_raft_log_decodes_the_log_of_any_node(cluster):
     ok, entries = raft(cluster["b"], "log", "--json", "--grep", "screw|item 2")
     assert ok
     transaction, command = entries
-    assert command["command"] == "upgraded_shop.add"
-    assert (command["version"], command["arguments"]) == (2, {"name": "screw", "stock": 9})
+    assert command["command"] == "upgraded_shop.buy"
+    assert (command["arguments"], command["outcome"]) == ({"reference": "screw", "quantity": -9}, "returned")
+    assert {change["table"] for change in command["changes"]} == {TABLE, "upgraded_shop_order"}
     [change] = transaction["changes"]
     assert (change["operation"], change["table"], transaction["committed"]) == ("insert", TABLE, True)
-    assert {key: change["values"][key] for key in ("name", "stock", "note")} == {
-        "name": "item 2",
-        "stock": 2,
-        "note": "",
-    }
+    assert (change["values"]["name"], change["values"]["stock"]) == ("item 2", 2)
     assert raft(cluster["b"], "log", "--json", "--node", "c", "--grep", "screw|item 2") == (True, entries)
 
 
@@ -76,7 +75,7 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
 
     leader = cluster.wait_for_leader(timeout=BOUND)
     victim = next(node for node in cluster if node.node_id != leader)
-    edit(victim, f"UPDATE {TABLE} SET stock = 77 WHERE name = 'screw'")
+    edit(victim, f"UPDATE {TABLE} SET stock = 77 WHERE name = 'nail'")
     ok, [differs] = raft(cluster[leader], "digest", "--json")
     assert not ok
     assert (differs["exit_code"], differs["majority"]) == (1, True)
@@ -114,4 +113,4 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     assert ok, healed
     assert (healed["identical"], healed["tables"][TABLE]) == (["a", "b", "c"], in_sync["tables"][TABLE])
     with contextlib.closing(sqlite3.connect(repaired["kept"].partition(" is now ")[2])) as raw:
-        assert raw.execute(f"SELECT stock FROM {TABLE} WHERE name = 'screw'").fetchone() == (77,)
+        assert raw.execute(f"SELECT stock FROM {TABLE} WHERE name = 'nail'").fetchone() == (77,)

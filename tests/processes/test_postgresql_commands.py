@@ -1,4 +1,4 @@
-"""Commands on three PostgreSQL hosts, where the primary runs them (rule: queued commands)."""
+"""Commands on three PostgreSQL hosts, where the primary runs them (rule: commands run once)."""
 
 import select
 from contextlib import ExitStack
@@ -14,7 +14,7 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.processes
 
 TABLES = (
-    "CREATE TABLE errand (id serial PRIMARY KEY, name text UNIQUE, entry bigint, "
+    "CREATE TABLE errand (id serial PRIMARY KEY, name text UNIQUE, "
     "parent integer REFERENCES errand DEFERRABLE INITIALLY DEFERRED); "
     "CREATE TABLE counter (id integer PRIMARY KEY, n integer); INSERT INTO counter VALUES (1, 0)"
 )
@@ -80,13 +80,7 @@ def test_a_failure_reaches_the_caller_and_changes_nothing(hosts, call, error):
     assert response["error"] == error, response
     assert application.run("run_sql.propose(sql='SELECT 1')") == [[1]]
     assert keys_of(hosts[0], "failed") == []
-    assert marks(hosts, "effect of failed") == marks(hosts, "hook of failed") == [0, 0, 0]
-
-
-def test_effects_and_hooks_run_once_on_the_primary(hosts):
-    hosts[1].application.run("add.propose(name='marked')")
-    hosts[1].application.run(COUNT)  # it runs after them
-    assert marks(hosts, "effect of marked") == marks(hosts, "hook of marked") == [1, 0, 0]
+    assert marks(hosts, "hook of failed") == [0, 0, 0]
 
 
 def test_an_idempotency_key_runs_a_command_once(hosts):
@@ -102,14 +96,6 @@ def test_a_duplicate_proposal_runs_once(hosts):
     [[before]] = application.run(COUNT)
     assert application.run("propose_twice(run_sql, sql='UPDATE counter SET n = n + 1 RETURNING n')") == [[before + 1]]
     assert application.run(COUNT) == [[before + 2]]
-
-
-def test_commands_run_in_log_order(hosts):
-    for host in hosts:
-        host.application.send(f"[add.propose(name=f'ordered {host.node_id} {{n}}') for n in range(10)]")
-    keys = [key for host in hosts for key in host.application.answer()]
-    ordered = hosts[0].application.run("run(\"SELECT id FROM errand WHERE name ~ 'ordered' ORDER BY entry\")")
-    assert ordered == [[key] for key in sorted(keys)]
 
 
 def test_a_command_waits_for_a_row_lock_and_sees_the_commit(hosts):
@@ -151,7 +137,7 @@ def test_the_change_feed_names_the_command(hosts):
         assert host.application.run("(change := next(feed)).command, len(change.rows)") == [name, 1]
 
 
-def test_a_queued_command_survives_the_loss_of_the_primary(shared, hosts):
+def test_a_running_command_survives_the_loss_of_the_primary(shared, hosts):
     primary, _, caller = hosts
     [[before]] = caller.application.run(COUNT)
     blocked = "SELECT FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"

@@ -26,10 +26,9 @@ class Item(models.Model):
 
 
 class Order(models.Model):
-    id = models.BigIntegerField(primary_key=True)
     item = models.ForeignKey(Item, on_delete=models.PROTECT)
     quantity = models.IntegerField()
-    placed_at = models.DateTimeField()
+    placed_at = models.DateTimeField(auto_now_add=True)
 """
 STOCK = "from shop.models import Item; Item.objects.create(pk=3, stock=10)"
 SETUP_PAGES = {"new": "README.md", "data": "docs/is-it-for-you.md"}

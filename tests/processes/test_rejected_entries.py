@@ -8,6 +8,7 @@ import json
 import sqlite3
 import subprocess
 import urllib.request
+import uuid
 
 import pytest
 
@@ -133,6 +134,8 @@ def site(running):
     running.assert_in_sync()
     if running.vendor == "postgresql":  # the primary does not apply its own rows, so it cannot reject them
         running.cluster["a"].manage("raft", "transfer", "a")
+    assert running.write("a", "command", uuid.uuid4().hex) == "ok"  # a worker's first command opens its session
+    running.assert_in_sync()
     yield running
     running.set_gate("abc", OPEN)
 
@@ -146,8 +149,6 @@ def skip_rows_on_postgresql(site, kind, kinds=("transaction", "command")):
 def test_followers_that_reject_what_the_primary_has_committed_say_so_and_get_it_once_they_are_fixed(site, kind, names):
     if site.vendor == "sqlite":
         pytest.skip("SQLite has no primary")
-    assert site.write("a", kind, f"first_{kind}") == "ok"  # the primary's first command opens a session
-    site.assert_in_sync()
     site.set_gate(names, REJECTS)
     assert site.write("a", kind, f"committed_{kind}") == "ok"
     site.cluster.wait_for(lambda found: REJECTION[site.vendor] in str(found["c"]), BOUND, "c reports the error")
@@ -228,8 +229,7 @@ def test_an_acknowledged_write_that_the_majority_rejects_is_saved_and_reported(s
     (path,) = (node.settings.data_dir / "lost-writes").iterdir()
     saved = json.loads(path.read_text())
     (entry,) = saved["entries"]
-    rows = saved["rows"]["gated"] if kind == "command" else [change["values"] for change in entry["changes"]]
-    assert [row["name"] for row in rows] == [value]
+    assert [change["values"]["name"] for change in entry["changes"]] == [value]
     assert "CRITICAL raftlog.divergence: a: acknowledged writes may be lost" in node.log_file.read_text()
     assert path.name in "".join(node.manage("raft", "status").split())
     path.unlink()

@@ -60,8 +60,8 @@ from raftlog.testing.django import RaftInlineTestCase
 
 
 @command
-def count_users(ctx) -> int:
-    return User.objects.count()
+def add_user() -> int:
+    return User.objects.create(username="ada").pk
 
 
 class DefaultOnly(TestCase):
@@ -76,8 +76,8 @@ class Both(RaftInlineTestCase):
         self.assertContains(self.client.post("/enroll/beta/ada/"), "0 left")
 
     def test_other_database(self):
-        with self.assertRaisesMessage(CommandFailed, "but this one uses 'default'"):
-            count_users.propose()
+        with self.assertRaisesMessage(CommandFailed, "this one writes to 'default'"):
+            add_user.propose()
         self.assertEqual(User.objects.count(), 0)
 
 

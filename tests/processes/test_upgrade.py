@@ -1,148 +1,140 @@
-"""Three nodes are upgraded one by one under load, and downgraded: a new command, a changed one, a migration."""
+"""A shop lives through five rolling releases under load, and its first backup still restores every row."""
 
-import contextlib
 import json
-import os
 import subprocess
 import sys
-from pathlib import Path
+from collections import Counter
+from contextlib import ExitStack, closing
 
 import pytest
 
-from raftlog.exceptions import RaftlogError
-from tests.hosts import HostCluster
-from tests.startup import STARTUP
+from tests.hosts import TIMEOUT, HostCluster
+from tests.processes.recipes import confirmed
+from tests.processes.upgrade.releases import RELEASES, install
 
-pytestmark = pytest.mark.long("scenarios")
+pytestmark = [pytest.mark.long("scenarios"), pytest.mark.timeout(900)]
 
-CODE = Path(__file__).parent / "upgrade"
-BOUND = 120.0  # seconds for anything
-IMPORTS = "from upgraded_shop.commands import *; from upgraded_shop.models import Item"
-
-
-def install(node, version):
-    """The host's code is `version` from its next start on."""
-    node.environment["PYTHONPATH"] = os.pathsep.join([str(CODE / version), str(Path.cwd()), str(STARTUP)])
-
-
-def shell(node, code):
-    return node.shell(f"{IMPORTS}\n{code}")
+SETTINGS = "tests.processes.upgrade.settings"
+OPTIONS = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 0.2}
+DOWN_DURING = (2, 3)  # the releases that host c misses
+ROWS = """
+import json, raftlog
+from upgraded_shop.models import Item, Order
+with raftlog.linearizable():
+    print(json.dumps([list(model.objects.order_by("pk").values()) for model in (Item, Order)], default=str))
+"""
 
 
-def committed(cluster):
-    """The highest index that a node knows to be committed now."""
-    found = cluster.wait_for(lambda found: any(found.values()), BOUND, "any node answers")
-    return max(status["commit_index"] for status in found.values() if status)
+@pytest.fixture(params=["sqlite", "postgresql"])
+def cluster(request, tmp_path, monkeypatch):
+    monkeypatch.setenv("TEST_BACKUPS", str(tmp_path / "backups"))
+    with ExitStack() as stack:
+        if request.param == "sqlite":
+            made = HostCluster(3, tmp_path, settings_module=SETTINGS, options=OPTIONS)
+        else:
+            from tests.processes.test_orm_postgresql import cluster_of, node_databases  # it needs psycopg
 
-
-def change_code(cluster, node, version):
-    """The recipe: stop, install, start, wait until it has caught up and the others know."""
-    assert node.stop(timeout=60) == 0
-    install(node, version)
-    node.start()
-    applied = committed(cluster)
-    cluster.wait_for(
-        lambda found: all(found.values()) and found[node.node_id]["last_applied"] >= applied,
-        BOUND,
-        f"{node.node_id} has caught up",
-    )
-
-
-@contextlib.contextmanager
-def load_on(nodes):
-    """App processes with the old code, one a host; yields what they report at the end of the block."""
-    reports = []
-    processes = [
-        subprocess.Popen(
-            [sys.executable, "-m", "tests.processes.upgrade.load", node.node_id],
-            env=node.environment,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        for node in nodes
-    ]
-    try:
-        for process in processes:
-            assert process.stdout.readline() == "started\n"
-        yield reports
-    finally:
-        for process in processes:
-            output, _ = process.communicate(timeout=BOUND)
-            reports.append(json.loads(output.splitlines()[-1]))
-
-
-def rows(node):
-    return node.query("SELECT * FROM upgraded_shop_item ORDER BY id")
-
-
-@pytest.fixture
-def cluster(tmp_path):
-    with HostCluster(3, tmp_path, settings_module="tests.processes.upgrade.settings") as made:
-        for node in made:
-            install(node, "v1")
+            made = cluster_of(stack.enter_context(node_databases()), tmp_path, SETTINGS, options=OPTIONS)
+        for host in stack.enter_context(made):
+            install(host, 0)
         made.begin()
         yield made
 
 
-def lacks(status):
-    """Member -> commands that it lacks, as a node that answers knows it; None: it does not answer."""
-    if status is None:
-        return None
-    return {node_id: member["lacks"] for node_id, member in status["members"].items() if member["lacks"]}
+class Load:
+    """An application process on each host that is up."""
 
+    def __init__(self):
+        self.ends = {}  # reference -> how its write has ended
+        self._processes = {}  # by host
 
-def assert_waits_for_newer_code(cluster, node):
-    """Rolled back too early, a node stands still before an entry that it does not know, and skips nothing."""
-    assert node.stop(timeout=60) == 0
-    other = next(each for each in cluster if each.is_running)
-    shell(other, "describe.propose(name='new', note='told again')")
-    install(node, "v1")
-    node.start()
-    statuses = cluster.wait_for(
-        lambda found: "which this node does not know" in str((found[node.node_id] or {}).get("problems")),
-        BOUND,
-        f"{node.node_id} says which entry it cannot apply",
-    )
-    assert "'upgraded_shop.describe' version 1" in str(statuses[node.node_id]["problems"])
-    assert statuses[node.node_id]["role"] == "follower"
-    change_code(cluster, node, "v2")
-
-
-def test_three_nodes_are_upgraded_and_downgraded_under_load_and_nothing_is_lost(cluster):
-    a, b, c = cluster
-    with load_on([a, b]) as reports:
-        # The new code is installed on one host, whose node runs the old one still: the schema comes first, everywhere.
-        install(c, "v2")
-        c.manage("migrate", "--verbosity=0", timeout=BOUND)
-        migrated = committed(cluster)
-        cluster.wait_for(
-            lambda found: all(status and status["last_applied"] >= migrated for status in found.values()),
-            BOUND,
-            "every node has applied the migration",
+    def start(self, host):
+        command = [sys.executable, "-m", "tests.processes.upgrade.load"]
+        process = subprocess.Popen(
+            command, env=host.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
-        change_code(cluster, c, "v2")
-        # The leader, whichever it is, refuses what a voter does not know; the migration is for all versions.
-        with pytest.raises(RaftlogError, match=r"CommandNotSupported.*'upgraded_shop.describe' version 1 is not known"):
-            shell(c, "describe.propose(name='x', note='y')")
-        lacking = ["upgraded_shop.add version 2", "upgraded_shop.describe version 1"]
-        cluster.wait_for(lambda found: lacks(found["c"]) == {"a": lacking, "b": lacking}, BOUND, "c has heard both")
-        change_code(cluster, a, "v2")
-        change_code(cluster, b, "v2")
-        cluster.wait_for(lambda found: set(map(str, map(lacks, found.values()))) == {"{}"}, BOUND, "all know of all")
-        assert shell(c, "add.propose(name='new', stock=7); print(describe.propose(name='new', note='told'))") == "1"
-        assert_waits_for_newer_code(cluster, c)
-        # Back again: first nobody proposes the new commands any more, and all have applied them.
-        for node in cluster:
-            change_code(cluster, node, "v1")
-    print([len(report["acknowledged"]) for report in reports], [report["retries"] for report in reports])
-    assert [report["errors"] for report in reports] == [[], []]
-    cluster.wait_all_applied(timeout=BOUND)
-    found = [rows(node) for node in cluster]
-    assert found[0] == found[1] == found[2]
-    names = [row[1] for row in found[0]]
-    assert len(names) == len(set(names))
-    for report in reports:
-        assert len(report["acknowledged"]) > 20
-        assert set(report["acknowledged"]) <= set(names)
-    assert [row[1:] for row in found[0] if row[1] == "new"] == [("new", 7, "told again")]
+        self._processes[host] = process
+        assert process.stdout.readline() == "started\n"
+
+    def stop(self, host):
+        """Returns how the writes of the host's process have ended."""
+        output, _ = self._processes.pop(host).communicate(timeout=TIMEOUT)
+        ends = json.loads(output.splitlines()[-1])
+        self.ends |= ends
+        return ends
+
+    def close(self):
+        for process in self._processes.values():
+            process.kill()
+            process.communicate()
+
+
+def rows(host):
+    return json.loads(host.shell(ROWS))
+
+
+def take_down(host, load, release):
+    """Stop a host that runs this release. Only a renamed column may have failed any of its writes."""
+    errors = set(load.stop(host).values()) - {"acknowledged", "not proposed", "unknown"}
+    if any(each.breaks_old_code for each in RELEASES[release : release + 2]):
+        errors = {error for error in errors if not (error.startswith("NotMigrated") and "quantity" in error)}
+    assert errors == set()
+    assert host.stop(timeout=60) == 0
+
+
+def bring_up(cluster, host, load, release):
+    install(host, release)
+    host.start()
+    cluster.wait_for(lambda found: (found[host.node_id] or {}).get("leader_id"), TIMEOUT, "it has a leader")
+    rows(host)  # this waits until it has caught up
+    load.start(host)
+
+
+def roll_out(cluster, load, release):
+    """Migrate with the new code, and then restart one host after the other. Without c, that stops the cluster."""
+    a, b, c = cluster
+    if release == DOWN_DURING[0]:
+        take_down(c, load, release - 1)
+    if release == DOWN_DURING[-1] + 1:
+        bring_up(cluster, c, load, release - 1)
+    install(a, release)
+    a.manage("migrate", "--verbosity=0")
+    for host in (a, b) if release in DOWN_DURING else (a, b, c):
+        take_down(host, load, release - 1)
+        bring_up(cluster, host, load, release)
+
+
+def test_five_releases_lose_nothing_and_the_first_backup_restores_every_row(cluster):
+    a, last = cluster["a"], len(RELEASES) - 1
+    with closing(Load()) as load:
+        a.manage("raft", "backup", "--storage", "backups")
+        for host in cluster:
+            load.start(host)
+        for release in range(1, last + 1):
+            roll_out(cluster, load, release)
+        for host in cluster:
+            assert set(load.stop(host).values()) <= {"acknowledged", "not proposed", "unknown"}
+    written = cluster.wait_all_applied(TIMEOUT)
+    items, orders = live = rows(a)
+    assert [rows(host) for host in cluster] == [live] * 3
+
+    stored = Counter([order["reference"] for order in orders] + [item["name"] for item in items])
+    allowed = {"acknowledged": {1}, "unknown": {0, 1}}
+    assert {name: end for name, end in load.ends.items() if stored[name] not in allowed.get(end, {0})} == {}
+    assert [item["stock"] for item in items if item["name"] == "nail"] == [-len(orders)]
+    assert {bool(order["token"]) for order in orders} == {False, True}
+    print(Counter(end[:20] for end in load.ends.values()), len(orders), "orders")
+    assert len(orders) > 100
+
+    def is_archived(found):
+        return any(status and status["backup"]["archived_index"] >= written for status in found.values())
+
+    cluster.wait_for(is_archived, TIMEOUT, "all is archived")
+    cluster_id = a.status()["cluster_id"]
+    for has_commands in (True, False):
+        cluster.kill([host.node_id for host in cluster.running])
+        install(a, last, has_commands=has_commands)
+        confirmed(a, ["raft", "restore", "--storage", "backups", "--cluster-id", cluster_id, "--replace", "--noinput"])
+        a.start()
+        cluster.wait_for_leader(TIMEOUT)
+        assert rows(a) == live

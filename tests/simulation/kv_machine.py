@@ -181,6 +181,12 @@ class KeyValueMachine:
     def start(self) -> None:
         """Does nothing, because the data was never away."""
 
+    def new_call_queue(self) -> None:
+        """This machine has no worker. Its commands are entries."""
+
+    def dispatch_calls(self) -> None:
+        raise AssertionError("there is no queue")
+
     def kill(self) -> None:
         """Does nothing: applied entries survive the end of the process."""
 

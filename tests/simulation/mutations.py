@@ -27,7 +27,7 @@ from tests.simulation import (
 from tests.simulation.mutation import MUTATIONS, Mutation, mutated
 from tests.simulation.simulation import Options, simulate
 from tests.simulation.sql import known_bugs as sql_known_bugs  # noqa: F401
-from tests.simulation.sql import known_bugs_of_one_database  # noqa: F401
+from tests.simulation.sql import known_bugs_of_commands, known_bugs_of_one_database  # noqa: F401
 
 __all__ = ["MAX_SEEDS", "MUTATIONS", "first_seed", "mutated", "options_of", "recorded"]
 

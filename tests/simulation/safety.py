@@ -42,6 +42,7 @@ from raftlog.raft.consensus.state import Role
 
 if TYPE_CHECKING:
     from raftlog.raft.consensus.raft import Raft
+from raftlog.raft.server.ports import Outcome
 
 
 class Violation(AssertionError):
@@ -117,7 +118,7 @@ class Safety:
         self.committed_in: list[int] = []
         # index -> (term, payload), and answers by index
         self.applied: dict[int, tuple[int, bytes]] = {}
-        self.answers: dict[int, tuple[int, bytes]] = {}
+        self.answers: dict[tuple[int, bytes], Outcome] = {}
 
     # After every step of a node
 
@@ -397,12 +398,11 @@ class Safety:
         if known != (term, payload):
             raise Violation("state machine safety", f"{node_id} applies another entry {index}, of term {term}")
 
-    def answered(self, node_id: str, index: int, status: int, result: bytes) -> None:
-        known = self.answers.setdefault(index, (status, result))
-        if known != (status, result):
-            raise Violation(
-                "machines agree", f"{node_id} answers entry {index} with {result!r}, another with {known[1]!r}"
-            )
+    def answered(self, node_id: str, outcome: Outcome) -> None:
+        known = self.answers.setdefault((outcome.index, outcome.key), outcome)
+        if known != outcome:
+            text = f"{node_id} answers entry {outcome.index} with {outcome.result!r}, another with {known.result!r}"
+            raise Violation("machines agree", text)
 
     # Over restarts
 

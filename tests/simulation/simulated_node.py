@@ -9,6 +9,7 @@ Calls that return do the work of a real node's threads, in the same order and un
 | a thread that leaves the monitor | `_pump()`: next_message() until there is none; old entries are read from disk |
 | log-sync | `_begin_log_write()` takes; `_end_log_write()` writes and syncs, a while later |
 | state machine | `_apply()`, a while after its condition was notified |
+| commands | `Machine.dispatch_calls()`, as soon as its condition was notified |
 | timer | `_wake()` |
 
 A crash may come between any two of these, and inside any call of the disk.
@@ -165,6 +166,7 @@ class SimulatedNode(NodeCalls):
             on_event=self._on_event,
             wall_clock=lambda: self.wall_clock.microseconds(simulation.now),
         )
+        self.state.proposals.calls = self.machine.new_call_queue()
         self.state.check_log_time = partial(check_log_time, simulation, self.raft)
         self.state.lease.marks_of_transaction = simulation.workload.marks_of_transaction
         self.leases.add(self.state.lease.page)
@@ -356,6 +358,8 @@ class SimulatedNode(NodeCalls):
         if state.apply_work.take() and not self._apply_scheduled:  # type: ignore[attr-defined]
             self._apply_scheduled = True
             self._later(self.simulation.profile.apply_delay * self.rng.random(), lambda: self._when_free(self._apply))
+        if state.command_work.take():  # type: ignore[attr-defined]
+            self.machine.dispatch_calls()
         for sender in self.senders.values():
             if sender.is_due:
                 sender.is_due = self._pump(sender.peer)
@@ -383,7 +387,7 @@ class SimulatedNode(NodeCalls):
             with_proposal = bool(self.state.proposals.to_forward)
             for request in self.state.coordinator.take_requests(peer, now, with_proposal=with_proposal):
                 send(request, waited)
-        forward = self.state.proposals.take_forward(peer)
+        forward = self.state.proposals.take_forward(peer, now)
         if forward is not None:
             send(forward, waited)
         return bool(self.state.proposals.to_forward) and peer == raft.leader_id
@@ -444,7 +448,7 @@ class SimulatedNode(NodeCalls):
         for outcome in outcomes:
             if not outcome.index:
                 continue  # a refused repeat: the session has forgotten its sequence number
-            self.simulation.safety.answered(self.node_id, outcome.index, outcome.status, outcome.result)
+            self.simulation.safety.answered(self.node_id, outcome)
         self.state.applied(batch.last_index, outcomes)
         if batch.last_index < last_index:
             self.state.apply_work.notify()

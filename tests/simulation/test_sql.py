@@ -51,6 +51,7 @@ def test_databases_work_while_they_are_attacked():
     events += ("claims held", "renewals held", "renewals lost", "entries of undisturbed holders")
     events += ("keys allocated", "fast inserts", "reads past entries without rows")
     events += ("queries by lease on a host that is behind",)
+    events += ("groups of several calls", "groups stale", "calls skipped", "workers crashed")
     happened = {*(f"transactions {ending}" for ending in endings), *(f"proposed: {kind}" for kind in kinds), *events}
     missing = happened | {"commands applied", "commands integrity"}
     counters = Counter()

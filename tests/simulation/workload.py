@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.ports import Outcome
 from tests.checkers.history import History
 from tests.checkers.linearizability import check
@@ -43,6 +44,14 @@ class Machine(Protocol):
         ...
 
     def apply(self, batch: EntryBatch) -> list[Outcome]: ...
+
+    def new_call_queue(self) -> CallQueue | None:
+        """Return the queue for a new process of the node, or None if commands are entries, as without a database."""
+        ...
+
+    def dispatch_calls(self) -> None:
+        """Calls are waiting in that queue."""
+        ...
 
     def kill(self) -> None:
         """The node's process ended. Committed transactions stay."""

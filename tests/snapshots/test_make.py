@@ -14,9 +14,8 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
 from tests.apply.conftest import migrated_sqlite
-from tests.apply.log import CLUSTER, START, apply_all, opened
+from tests.apply.log import CLUSTER, START, apply_all, inserting, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse.commands import add_item
 from tests.apply.warehouse.models import Item
 
 
@@ -35,8 +34,8 @@ def machine(tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), migrated_sqlite(tmp_path):
         machine = new_machine("default")
         writer = opened()
-        writer.add(add_item, name="screw", stock=100)
-        writer.add(add_item, name="nut", stock=50)
+        writer.add_item("screw", stock=100)
+        writer.add_item("nut", stock=50)
         apply_all(machine, writer.payloads)
         machine.writer = writer
         yield machine
@@ -44,9 +43,7 @@ def machine(tmp_path, django_db_blocker):
 
 
 def add(machine, name):
-    del machine.writer.payloads[:]
-    machine.writer.add(add_item, name=name)
-    apply_all(machine, machine.writer.payloads)
+    apply_all(machine, [machine.writer.add(inserting(Item(pk=200, name=name), base=machine.last_applied))])
 
 
 def names():

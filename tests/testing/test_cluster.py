@@ -2,7 +2,6 @@
 
 import math
 import queue
-import re
 import sqlite3
 import threading
 from itertools import permutations, product
@@ -14,7 +13,6 @@ import raftlog
 from raftlog.apply.failures import proposal_failure
 from raftlog.client.propose import current_session
 from raftlog.client.session import ClientSession
-from raftlog.commands import codec
 from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, OPEN_SESSION, client_payload
 from raftlog.raft.server.ports import NOT_PROPOSED
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
@@ -175,12 +173,11 @@ def test_a_name_that_is_not_a_node_is_refused(raft_cluster):
 
 def test_the_leader_appends_no_entry_that_it_cannot_decode(raft_cluster):
     cluster = raft_cluster(nodes=3)
-    other_arguments = codec.encode_command(add_item.name, add_item.version, {"colour": "red"})
-    entries = [*((kind, b"text") for kind in CLIENT_KINDS - {OPEN_SESSION}), (COMMAND, other_arguments)]
+    entries = [(kind, b"text") for kind in CLIENT_KINDS - {OPEN_SESSION, COMMAND}]  # a call is never appended
     before, outcomes = cluster.wait_applied(), queue.SimpleQueue()
     for name, (kind, body) in product([cluster.leader(), cluster.followers()[0]], entries):
         cluster._node(name).server.propose([client_payload(kind, bytes(16), 1, 0, body)], 60, outcomes.put)
         (outcome,) = outcomes.get(timeout=90)
         assert outcome.status == NOT_PROPOSED
-        assert re.search("cannot be decoded|does not take", str(proposal_failure(outcome)))
+        assert "cannot be decoded" in str(proposal_failure(outcome))
     assert cluster.wait_applied() - before < len(entries)  # an election may have added one

@@ -76,7 +76,6 @@ def test_a_proposed_command_is_applied_at_once_and_recorded(inline):
     first, second = inline.entries
     assert (first.command, first.arguments, first.result) == ("warehouse.add_item", {"name": "tea", "stock": 5}, key)
     assert (second.command, second.result, second.error) == ("warehouse.take", 3, None)
-    assert second.entry_index > first.entry_index
     assert raftlog.outcome(second.proposal_id) == 3
 
 
@@ -91,14 +90,14 @@ def test_a_failure_is_the_apply_result_and_undoes_the_commands_changes(inline, n
     with pytest.raises(raftlog.CommandFailed, match="TransactionManagementError"):
         swallow.propose(name="tea")
 
-    def half(ctx) -> None:
-        Item.objects.create(id=ctx.index, name="half")
+    def half() -> None:
+        Item.objects.create(name="half")
         raise KeyError("no")
 
     with pytest.raises(raftlog.CommandFailed, match="KeyError"):
         new_command(half).propose()
 
-    def unreplicable(ctx) -> object:
+    def unreplicable() -> object:
         return object()
 
     with pytest.raises(raftlog.CommandFailed, match="cannot be replicated"):
@@ -127,10 +126,10 @@ def test_linearizable_reads_work_without_a_node(inline):
 def test_log_time_stands_still_until_the_test_travels(inline, new_command):
     seen = []
 
-    def look(ctx) -> None:
-        seen.append(ctx.now)
+    def look(context) -> None:
+        seen.append(context.now)
 
-    look = new_command(look)
+    look = new_command(look, takes_context=True)
     look.propose()
     look.propose()
     assert inline.travel(3600) == seen[0] + datetime.timedelta(hours=1)
@@ -140,36 +139,27 @@ def test_log_time_stands_still_until_the_test_travels(inline, new_command):
         inline.travel(-1)
 
 
-def test_hooks_and_effects_of_a_command_run_after_it(inline, new_command):
+def test_the_hooks_of_a_command_run_after_it(inline, new_command):
     order_of = []
 
-    def notify(ctx) -> None:
-        ctx.on_leader(lambda: order_of.append("effect"))
-        transaction.on_commit(lambda: order_of.append(f"hook, applying: {raftlog.is_applying()}"))
+    def notify() -> None:
+        transaction.on_commit(lambda: order_of.append("hook"))
         order_of.append("command")
 
     transaction.on_commit(lambda: order_of.append("the test's own"))
     new_command(notify).propose()
-    assert order_of == ["command", "hook, applying: True", "effect"]
+    assert order_of == ["command", "hook"]
 
 
-def test_hooks_and_effects_may_change_rows_only_where_a_node_lets_them(inline, new_command, caplog):
-    """raftlog's backends refuse such rows. The next hook and the test continue."""
-    seen = []
+def test_hooks_may_write_and_propose_and_one_that_fails_is_only_logged(inline, new_command, caplog):
+    def restock() -> None:
+        transaction.on_commit(lambda: 1 / 0)
+        transaction.on_commit(lambda: Item.objects.create(name="milk"))
+        transaction.on_commit(lambda: add_item.propose(name="tea"))
 
-    def careless(ctx) -> None:
-        Item.objects.create(id=ctx.index, name="tea")
-        transaction.on_commit(lambda: Item.objects.create(id=77, name="milk"))
-        transaction.on_commit(lambda: seen.append(Item.objects.get(name="tea").stock))
-        ctx.on_leader(lambda: Item.objects.update(stock=1))
-
-    new_command(careless).propose()
-    is_refused = connection.settings_dict["ENGINE"].startswith("raftlog")
-    errors = [type(record.exc_info[1]).__name__ for record in caplog.records if record.exc_info]
-    assert errors == (["NotReplicable"] * 2 if is_refused else [])
-    assert seen == [0]
-    rows = sorted(Item.objects.values_list("name", "stock"))
-    assert rows == ([("tea", 0)] if is_refused else [("milk", 1), ("tea", 1)])
+    new_command(restock).propose()
+    assert sorted(Item.objects.values_list("name", flat=True)) == ["milk", "tea"]
+    assert [type(record.exc_info[1]) for record in caplog.records if record.exc_info] == [ZeroDivisionError]
 
 
 def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):

@@ -46,7 +46,7 @@ from raftlog import command
 from shop.models import Item
 
 @command
-def rename(ctx, *, name: str) -> int:
+def rename(*, name: str) -> int:
     return Item.objects.update(name=name)
 """,
     "shop/urls.py": """

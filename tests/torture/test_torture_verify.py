@@ -14,7 +14,7 @@ from tests.torture.records import APPLIED, NOTHING, REFUSED, UNANSWERED, Call, C
 TABLES = """
     CREATE TABLE raftlog_appliedindex (id integer PRIMARY KEY, applied_index bigint);
     INSERT INTO raftlog_appliedindex VALUES (1, 7);
-    CREATE TABLE torture_entry (id integer PRIMARY KEY AUTOINCREMENT, reference text, "index" bigint);
+    CREATE TABLE torture_entry (id integer PRIMARY KEY AUTOINCREMENT, reference text);
     CREATE TABLE torture_pair (key text PRIMARY KEY, value text);
     CREATE TABLE torture_claim (name text PRIMARY KEY, reference text);
 """
@@ -24,7 +24,7 @@ def make_database(path, entries=(), pairs=(), claims=(), applied=7):
     with sqlite3.connect(path) as connection:
         connection.executescript(TABLES)
         connection.execute("UPDATE raftlog_appliedindex SET applied_index = ?", [applied])
-        connection.executemany('INSERT INTO torture_entry (reference, "index") VALUES (?, ?)', entries)
+        connection.executemany("INSERT INTO torture_entry (reference, id) VALUES (?, ?)", entries)
         connection.executemany("INSERT INTO torture_pair VALUES (?, ?)", pairs)
         connection.executemany("INSERT INTO torture_claim VALUES (?, ?)", claims)
     connection.close()
@@ -49,10 +49,10 @@ def test_a_ledger_that_holds_what_was_acknowledged_once_is_in_order(tmp_path):
     ("calls", "entries", "problem"),
     [
         ([call(1, index=4)], [], r"1 commands were acknowledged, but not applied: c1-1 \(put k\) at index 4"),
-        ([call(1, index=4)], [("c1-1", 4), ("c1-1", 6)], "applied more than once: .* at indices 4, 6"),
+        ([call(1, index=4)], [("c1-1", 4), ("c1-1", 6)], "applied more than once: .* at lines 4, 6"),
         ([call(1, end=None)], [("c1-1", 4), ("c1-1", 6)], "applied more than once"),
-        ([call(1, index=4)], [("c1-1", 5)], "index of another entry: .* answered with 4, is at 5"),
-        ([call(1, end=NOTHING)], [("c1-1", 5)], r"answered as without effect: .* \(nothing\) at index 5"),
+        ([call(1, index=5), call(2, index=4)], [("c1-1", 1), ("c1-2", 2)], "another entry: c1-2: answered with 4"),
+        ([call(1, end=NOTHING)], [("c1-1", 5)], r"answered as without effect: .* \(nothing\) at line 5"),
         ([call(1, "withdraw", REFUSED)], [("c1-1", 5)], "answered as without effect"),
         ([call(1, "withdraw", UNANSWERED)], [("c1-1", 5)], "answered as without effect"),
         ([], [("c9-9", 5)], r"c9-9, which nobody proposed, at \[5\]"),

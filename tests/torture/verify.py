@@ -72,9 +72,16 @@ def check_ledger(calls: Iterable[Call], database: Path) -> Ledger:
     """Compare the callers' answers with the ledger in the database."""
     entries: dict[str, list[int]] = defaultdict(list)
     with open_database(database) as connection:
-        for reference, index in connection.execute('SELECT reference, "index" FROM torture_entry ORDER BY id'):
-            entries[reference].append(index)
-    return ledger_of(calls, entries)
+        for reference, line in connection.execute("SELECT reference, id FROM torture_entry ORDER BY id"):
+            entries[reference].append(line)
+    calls = list(calls)
+    answered_with = {call.called.reference: call.ended.index for call in calls if call.ended and call.ended.index}
+    in_order = [(reference, answered_with[reference]) for reference in entries if reference in answered_with]
+    ledger = ledger_of(calls, entries)
+    for (earlier, its_index), (reference, index) in itertools.pairwise(in_order):
+        if index < its_index:
+            ledger.misplaced.append(f"{reference}: answered with {index}, but follows {earlier} of entry {its_index}")
+    return ledger
 
 
 def ledger_of(calls: Iterable[Call], entries: dict[str, list[int]], what: str = "commands") -> Ledger:
@@ -91,22 +98,20 @@ def _check_call(ledger: Ledger, call: Call, at: list[int]) -> None:
     called, end = call.called, call.end
     name = f"{called.reference} ({called.action} {called.key})"
     if len(at) > 1:
-        ledger.doubled.append(f"{name} at indices {', '.join(map(str, at))}")
+        ledger.doubled.append(f"{name} at lines {', '.join(map(str, at))}")
     if end == records.APPLIED and call.ended is not None:
         ledger.acknowledged += 1
         if not at:
             ledger.lost.append(f"{name} at index {call.ended.index}")
-        elif call.ended.index and call.ended.index not in at:
-            ledger.misplaced.append(f"{name}: answered with {call.ended.index}, is at {at[0]}")
     elif end == records.UNANSWERED:
         if at and called.action == "withdraw":
-            ledger.unwanted.append(f"{name} at index {at[0]}")
+            ledger.unwanted.append(f"{name} at line {at[0]}")
         elif at:
             ledger.unknown_applied += 1
         else:
             ledger.unknown_not_applied += 1
     elif at:
-        ledger.unwanted.append(f"{name} ({end}) at index {at[0]}")
+        ledger.unwanted.append(f"{name} ({end}) at line {at[0]}")
 
 
 # Databases

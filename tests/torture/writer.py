@@ -54,7 +54,7 @@ class Writer(threading.Thread):
             number += 1
 
     def _write(self, value: str) -> bool:
-        body = codec.encode_command("bench.write_row", 1, {"value": value})
+        body = codec.encode_command("bench.write_row", {"value": value})
         try:
             pending = self._session.submit(body, TIMEOUT)
         except NotProposed:

@@ -4,6 +4,7 @@ import errno
 import io
 import os
 import tracemalloc
+from contextvars import Context
 from types import SimpleNamespace
 
 import pytest
@@ -13,9 +14,9 @@ from django.core.files.base import ContentFile
 from django.core.files.storage import FileSystemStorage
 from django.core.files.uploadedfile import TemporaryUploadedFile
 
-from raftlog import CommandContext, TransactionConflict, retry_on_conflict
-from raftlog.apply.applying import applying
+from raftlog import TransactionConflict, retry_on_conflict
 from raftlog.client import waits
+from raftlog.client.in_command import in_command
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import SPACE_CHECK_INTERVAL, proposing_to
 from raftlog.client.session import NO_ANSWER
@@ -281,12 +282,15 @@ def test_a_location_outside_media_root_is_refused(log, tmp_path):
         save(ReplicatedStorage(tmp_path / "private"), "a")
 
 
-def test_a_command_cannot_use_the_storage(log, storage, monkeypatch):
-    monkeypatch.setattr(applying, "command", CommandContext(), raising=False)
-    for call in (storage.exists, storage.open, storage.delete, lambda name: save(storage, name)):
-        with pytest.raises(InsideTransaction, match="A command cannot use"):
-            call("a")
-    assert log.entries == []
+def test_a_command_can_read_files_and_change_none(log, storage):
+    save(storage, "a")
+    entries, of_command = len(log.entries), Context()
+    of_command.run(in_command.set, True)
+    assert of_command.run(storage.exists, "a")
+    for call in (storage.delete, lambda name: save(storage, name)):
+        with pytest.raises(InsideTransaction, match="on_commit"):
+            of_command.run(call, "a")
+    assert len(log.entries) == entries
 
 
 def test_a_retry_after_a_conflict_gets_the_files_of_the_first_attempt(log, storage):

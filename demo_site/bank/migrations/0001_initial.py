@@ -25,10 +25,10 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name="Transfer",
             fields=[
-                ("number", models.BigIntegerField(primary_key=True, serialize=False)),
+                ("number", models.BigAutoField(primary_key=True, serialize=False)),
                 ("reference", models.CharField(db_index=True, max_length=64)),
                 ("amount", models.BigIntegerField(help_text="cents")),
-                ("made_at", models.DateTimeField()),
+                ("made_at", models.DateTimeField(auto_now_add=True)),
                 (
                     "source",
                     models.ForeignKey(

@@ -29,7 +29,7 @@ TABLE: Final = 3  # rows changed, but there are too many to list or they have no
 SCHEMA: Final = 4  # the table was created, altered, renamed or dropped
 NAMES: Final = {INSERT: "insert", UPDATE: "update", DELETE: "delete", TABLE: "table", SCHEMA: "schema"}
 
-# Above either limit, an entry records only which tables it changed.
+# Above either limit, a transaction or a call records only which tables it changed.
 MAX_ROWS: Final = 1_000
 MAX_ENTRY_BYTES: Final = 64 << 10
 FEW_ROWS: Final = 32  # up to this many rows, the size is not checked
@@ -52,17 +52,18 @@ LEFT JOIN (SELECT last_index, changes FROM raftlog_change WHERE last_index > %s 
 ORDER BY c.last_index"""
 
 
-class Group(msgspec.Struct, array_like=True, gc=False):
+class Group(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     """The same operation on rows of one table. `columns` are those updated, and `keys` the rows' keys as stored."""
 
     operation: int
     table: str
     columns: list[str]
     keys: list[tuple[Any, ...]]
+    call: int = 0  # if a command has made the change, the position of its call in the entry
 
 
 class EntryChanges(msgspec.Struct, array_like=True, gc=False):
-    """The changes of one entry. `session` is the proposer's, and `command` is "" for a transaction."""
+    """The changes of one transaction, or of one call of `command`. `session` is that of the process that made them."""
 
     index: int
     session: bytes
@@ -81,6 +82,9 @@ class ChangeCollector:
         self.groups: list[Group] = []  # in the order of the changes. Changes: add(), finish()
         self.rows = 0  # how many rows were added
         self._tables: set[str] = set()  # those that add_table() has added
+        # end_call() moves the changes of each call here, and resets the fields above.
+        self._of_calls: list[Group] = []
+        self._call = 0  # the position of the last call that has ended
 
     def add(
         self, operation: int, table_schema: TableSchema, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()
@@ -126,12 +130,24 @@ class ChangeCollector:
         if changed:
             self.update(table_schema, old, new, changed)
 
+    def end_call(self, position: int) -> None:
+        """Attribute the changes since the last call to the one at this position."""
+        self._of_calls += [msgspec.structs.replace(group, call=position) for group in self._summarized()]
+        self.groups, self.rows, self._tables = [], 0, set()
+        self._call = position
+
     def finish(self, altered: Collection[str]) -> list[Group]:
         """Return the collected changes. `altered` names the tables whose schema the entry changed."""
         if altered:
             self.groups.extend(Group(SCHEMA, table, [], []) for table in sorted(altered))
+        if not (self._of_calls or self._call):
+            return self._summarized()
+        self.end_call(self._call)  # a call that changes the schema is the last of its group
+        return self._of_calls
+
+    def _summarized(self) -> list[Group]:
         if self.rows > MAX_ROWS or (self.rows > FEW_ROWS and len(_encode(self.groups)) > MAX_ENTRY_BYTES):
-            # Summarize: record only which tables changed.
+            # Record only which tables changed.
             changed = dict.fromkeys((SCHEMA if each.operation == SCHEMA else TABLE, each.table) for each in self.groups)
             return [Group(operation, table, [], []) for operation, table in changed]
         return self.groups

@@ -2,9 +2,9 @@
 
     value(i) = BLAKE2b-128(msgpack [value(i - 1), index, status, essence, differences])
 
-Commands, transactions and schema changes update it; other entries and duplicates do not. `essence` is the entry's
-result. For a failure it is the kind without the message, because messages differ between library versions.
-`differences` is how much the entry changed the checksum of each table.
+Transactions, which include those of commands, and schema changes update it; other entries and duplicates do not.
+`essence` is the entry's result. For a failure it is the kind without the message, because messages differ between
+library versions. `differences` is how much the entry changed the checksum of each table.
 
 The value is updated in the entry's transaction and does not depend on batching, so two nodes with different values at
 the same index have different rows or results.

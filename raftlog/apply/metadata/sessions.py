@@ -32,6 +32,8 @@ MAX_SEQUENCE: Final = 2**63 - 1  # what the databases can store
 MAX_RESULTS: Final = 65_536  # stored results of one session. Its client acknowledges those that it has received
 MAX_RECENT_BYTES: Final = 2_500  # beyond this, recent sessions move to the checkpoint, so the row fits in one page
 
+_UNKNOWN_SESSION: Final = "its session is unknown, or has expired"
+
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
 # Each open session has a row. `opened_by` names its program and host, for display.
 SESSION_TABLES: Final = (
@@ -53,7 +55,7 @@ class Result(NamedTuple):
 
 
 class Session(msgspec.Struct, array_like=True):
-    """A process that proposes. Changes: Sessions.once()."""
+    """A process that proposes. Changes: Sessions._store()."""
 
     opened_index: int
     last_log_time: int  # of its newest entry; the session expires by it
@@ -74,7 +76,7 @@ class Sessions:
 
     def __init__(self, cursor: Any, encoded: bytes) -> None:
         self._cursor = cursor
-        # The sessions with an entry since the checkpoint. `encoded` mirrors them. Changes: once(), _checkpoint().
+        # The sessions with an entry since the checkpoint. `encoded` mirrors them. Changes: _store(), _checkpoint().
         self.recent = _decode(encoded) if encoded else {}
         self.encoded = encoded
 
@@ -83,30 +85,45 @@ class Sessions:
 
         If `run()` raises, no session is changed.
         """
-        session_id, sequence = header.session, header.sequence
-        session = self.find(session_id)
-        if session is None or log_time - session.last_log_time > SESSION_TTL:
-            return refused("its session is unknown, or has expired", SESSION_EXPIRED)
-        if sequence > MAX_SEQUENCE:
-            return refused(f"sequence {sequence} is above {MAX_SEQUENCE}")
-        below = max(session.acknowledged_below, min(header.acknowledged_below, sequence))
-        if sequence < below:
-            return refused(f"sequence {sequence}, below {below}, was answered before and is forgotten")
-        result = self._result(session_id, session, sequence)
-        if result is None:
-            at_most = len(session.results) + max(session.last_stored + 1 - below, 0)
-            if at_most >= MAX_RESULTS and self.count_results(session_id, session, below) >= MAX_RESULTS:
-                result = refused(f"{MAX_RESULTS} results of its session are not acknowledged")
-            else:
-                result = session.results[sequence] = run()
+        session = self.find(header.session)
+        known = self._known_result(session, header, log_time)
+        result = known or run()
+        if session is not None and not _refusal(session, header, log_time):
+            self._store(session, header, log_time, None if known else result)
+        return result
+
+    def lookup(self, header: ClientHeader, log_time: int) -> Result | None:
+        """Return the stored result of a proposal or the reason to refuse it, or None if it may take effect."""
+        return self._known_result(self.find(header.session), header, log_time)
+
+    def record(self, header: ClientHeader, log_time: int, result: Result) -> None:
+        """Store the result of a proposal for which lookup() has returned None before this entry."""
+        session = self.find(header.session)
+        assert session is not None
+        self._store(session, header, log_time, result)
+
+    def _known_result(self, session: Session | None, header: ClientHeader, log_time: int) -> Result | None:
+        if session is None:
+            return refused(_UNKNOWN_SESSION, SESSION_EXPIRED)
+        if known := _refusal(session, header, log_time) or self._result(header.session, session, header.sequence):
+            return known
+        below = _acknowledged_below(session, header)
+        at_most = len(session.results) + max(session.last_stored + 1 - below, 0)
+        if at_most >= MAX_RESULTS and self.count_results(header.session, session, below) >= MAX_RESULTS:
+            return refused(f"{MAX_RESULTS} results of its session are not acknowledged")
+        return None
+
+    def _store(self, session: Session, header: ClientHeader, log_time: int, result: Result | None) -> None:
+        below = _acknowledged_below(session, header)
+        if result is not None and header.sequence >= below:  # a later call of its group may have acknowledged it
+            session.results[header.sequence] = result
         if below > session.acknowledged_below:
             session.results = {known: kept for known, kept in session.results.items() if known >= below}
         session.last_log_time, session.acknowledged_below = log_time, below
-        self.recent[session_id] = session
+        self.recent[header.session] = session
         self.encoded = _encode(self.recent)
         if len(self.encoded) > MAX_RECENT_BYTES:
             self._checkpoint()
-        return result
 
     def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
         """Apply an OPEN_SESSION entry. If the session is open already, only its `last_log_time` moves.
@@ -201,6 +218,22 @@ class Sessions:
         return self._cursor.fetchall()
 
 
+def _acknowledged_below(session: Session, header: ClientHeader) -> int:
+    return max(session.acknowledged_below, min(header.acknowledged_below, header.sequence))
+
+
+def _refusal(session: Session, header: ClientHeader, log_time: int) -> Result | None:
+    """Return the refusal of a proposal that must not even keep its session alive, or None."""
+    sequence, below = header.sequence, _acknowledged_below(session, header)
+    if log_time - session.last_log_time > SESSION_TTL:
+        return refused(_UNKNOWN_SESSION, SESSION_EXPIRED)
+    if sequence > MAX_SEQUENCE:
+        return refused(f"sequence {sequence} is above {MAX_SEQUENCE}")
+    if sequence < below:
+        return refused(f"sequence {sequence}, below {below}, was answered before and is forgotten")
+    return None
+
+
 @contextlib.contextmanager
 def read_sessions(connection: Any) -> Iterator[Sessions]:
     """Yield the sessions in the database of a Django connection, for reading only."""
@@ -217,10 +250,18 @@ def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:
 
 MAX_PROGRAM_BYTES: Final = 200
 
+_program_name = ""  # see name_this_program()
+
+
+def name_this_program(name: str) -> None:
+    """Use `name` instead of the command line, which a forked process shares with its parent."""
+    global _program_name
+    _program_name = name
+
 
 def this_program() -> str:
     """For example "manage.py runserver (process 4711) on web-1". Other arguments may be secrets."""
-    return _describe_program(tuple(sys.argv[:3]), os.getpid(), apps.apps_ready)
+    return _describe_program((_program_name,) if _program_name else tuple(sys.argv[:3]), os.getpid(), apps.apps_ready)
 
 
 @lru_cache(maxsize=1)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.db import connections, models, router, transaction
+from django.db import connections, models, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.apply import features
@@ -17,7 +17,6 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.applied import ROW, SCHEMA_VERSION
 from raftlog.apply.metadata.sessions import SESSION_TABLES
 from raftlog.exceptions import ApplyStopped
-from raftlog.utils.program import migrate_command
 
 
 class NoRows(models.Manager[Any]):
@@ -79,8 +78,6 @@ class IdempotencyKey(models.Model):
     key: models.CharField[str, str] = models.CharField(max_length=200)
     # Digest of the operation and its arguments. Another operation must not use the same key.
     digest: models.BinaryField[bytes, bytes] = models.BinaryField(max_length=16)
-    # Index of the command's entry; 0 for a transaction, which does not know its own.
-    index: models.BigIntegerField[int, int] = models.BigIntegerField(db_column="entry_index")
     # Log time, microseconds since the epoch: of the command, or of the state that the transaction saw.
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
     # The result of the operation, encoded.
@@ -116,17 +113,6 @@ def ensure_tables(alias: str) -> None:
 def has_tables(connection: BaseDatabaseWrapper) -> bool:
     """Whether a node has created raftlog's tables in this database."""
     return has_table(connection, "raftlog_clientsession")
-
-
-def require_table(model: type[models.Model], what: str, alias: str = "") -> None:
-    """Fail a command with LookupError if the table is missing. This is deterministic, as the schema is replicated.
-
-    Apply cannot wait for the table, because only a later entry can create it.
-    """
-    connection = connections[alias or router.db_for_write(model)]
-    if not has_table(connection, model._meta.db_table):
-        advice = f"run `{migrate_command(connection.alias)}`"
-        raise LookupError(f"there is no table for {what} in the replicated database: {advice}")
 
 
 def read_diverged(connection: BaseDatabaseWrapper) -> str:

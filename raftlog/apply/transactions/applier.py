@@ -26,6 +26,7 @@ from raftlog.apply.transactions.well_formed import check_values, check_write_set
 from raftlog.apply.transactions.write_set import (
     FAST_PATH,
     HAS_REPLAYS,
+    CallGroup,
     UpkeepStatement,
     WriteSet,
     decode_write_set,
@@ -63,8 +64,9 @@ class BaseApplier(ABC):
         self.versions = versions
         self.fragments = FragmentStore(cursor, versions.schema_prefix, versions.placeholder, **reading)
         self.log_time = 0  # that of the entry, if a node applies it. The backend's port sets it
+        # Raises Refused unless a worker's transaction may commit. The node's Dispatcher sets it for each entry.
+        self.admit_group: Callable[[CallGroup], None] = lambda group: None
         # These describe the last entry (see the methods of TransactionPort). apply() sets them.
-        # On SQLite, a command also sets `effects`. The backend's port clears it.
         self.effects: tuple[bytes, list[Group]] = b"", []
         # Why it was rejected, unless an entry since its base explains that. This database, or the one where the
         # transaction ran, then doesn't match the log.
@@ -116,6 +118,8 @@ class BaseApplier(ABC):
 
     def _run(self, entry: BaseEntry, write_set: WriteSet) -> ApplyResult:
         """An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries)."""
+        if write_set.group is not None:
+            self.admit_group(write_set.group)
         try:
             return entry.run()
         except _UNEXPECTED as error:

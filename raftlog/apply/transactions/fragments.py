@@ -17,6 +17,7 @@ import msgspec
 
 from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import (
+    CallGroup,
     Fragment,
     Fragments,
     Step,
@@ -28,6 +29,7 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
 
 FRAGMENT_BYTES: Final = 2 << 20  # the most that one entry carries
+MAX_SHOWN_BODY: Final = 16 << 10  # bytes of a call's arguments that are repeated in the entry that commits fragments
 # Microseconds of log time after its last fragment, until a transaction that was never committed is deleted.
 FRAGMENT_TTL: Final = 3600 * 1_000_000
 
@@ -88,7 +90,15 @@ def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
                 yield WriteSet.of_steps(pieces)
                 pieces, room = [], FRAGMENT_BYTES
     fragments = Fragments(stream, parts.count, size)
-    yield msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments)
+    group = write_set.group and _without_large_bodies(write_set.group)
+    yield msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments, group=group)
+
+
+def _without_large_bodies(group: CallGroup) -> CallGroup:
+    calls = [
+        msgspec.structs.replace(call, body=b"") if len(call.body) > MAX_SHOWN_BODY else call for call in group.calls
+    ]
+    return CallGroup(group.term, calls)
 
 
 def discard(stream: bytes) -> WriteSet:

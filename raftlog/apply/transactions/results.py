@@ -25,7 +25,7 @@ class ApplyStatus(enum.IntEnum):
     FRAGMENTS_EXPIRED = 5
     OLD_EPOCH = 6  # PostgreSQL: the primary has changed since the transaction began
     ABORTED = 7  # PostgreSQL: an Abort entry has rolled the transaction back
-    DUPLICATE_COMMAND = 8  # PostgreSQL: the transaction is that of a command which has already run
+    STALE_GROUP = 8  # a worker has run these calls for an earlier leader, or one of them has a result already
 
 
 class ApplyResult(NamedTuple):

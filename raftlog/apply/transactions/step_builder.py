@@ -19,6 +19,7 @@ from raftlog.apply.transactions.write_set import (
     Assigned,
     Captured,
     Deletes,
+    EndOfCall,
     Inserts,
     Notifications,
     Replay,
@@ -117,9 +118,10 @@ class StepBuilder:
             self._mergeable.clear()
 
     def _add_step(
-        self, step: Statement | SequenceSet | SequencePositions | Notifications | SearchPath | Replay | Addition
+        self,
+        step: Statement | SequenceSet | SequencePositions | Notifications | SearchPath | Replay | Addition | EndOfCall,
     ) -> None:
-        # Never merge across a statement. Rows that this write set wrote still need no hash.
+        # Never merge across a statement or a call. Rows that this write set wrote still need no hash.
         self._mergeable.clear()
         self.steps.append(step)
         self.changes_anything |= not isinstance(step, SearchPath)

@@ -21,7 +21,6 @@ OWN_TABLES: Final = (
     "raftlog_sessionresult",
     "raftlog_tables",
     "raftlog_rows",
-    "raftlog_commands",
     "raftlog_fragments",
     *NODE_LOCAL_TABLES,
 )

@@ -11,10 +11,10 @@ import msgspec
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.transactions import write_set as steps
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.write_set import Origin, Step, Value, WriteSet
+from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, Origin, Step, Value, WriteSet
 from raftlog.apply.undecodable import DECODE_ERRORS
 from raftlog.exceptions import MalformedEntry
-from raftlog.raft.consensus.entries import client_header
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY
 from raftlog.raft.server.ports import APPLIED, FAILED
 
 # The steps that only the other engine makes.
@@ -60,6 +60,8 @@ def _faults(write_set: WriteSet, listed: Iterable[Step], vendor: str) -> Iterato
         yield "has an impossible number of parts"
     if write_set.origin is not None and (vendor == "sqlite" or not _is_origin(write_set.origin)):
         yield "has an origin that cannot be decoded"
+    if write_set.group is not None and not _is_group(write_set.group):
+        yield "lists a call twice, or without a header or a status"
 
 
 def _step_faults(write_set: WriteSet, listed: Iterable[Step], vendor: str) -> Iterator[str]:
@@ -82,12 +84,18 @@ def _is_table(write_set: WriteSet, position: Any) -> bool:
 def _is_origin(origin: Origin) -> bool:
     try:
         _decode_groups(origin.changes)
-        if (command := origin.command) is not None:
-            client_header(command.header)
-            return command.status in (APPLIED, FAILED) and 0 <= command.at <= _MAX_INTEGER
-    except (MalformedEntry, *DECODE_ERRORS):
+    except DECODE_ERRORS:
         return False
     return True
+
+
+def _is_group(group: CallGroup) -> bool:
+    """Whether each call has a header and a status, and is listed once."""
+    keys = {call.header[KEY] for call in group.calls}
+    return len(keys) == len(group.calls) and all(
+        len(call.header) == HEADER_BYTES and call.header[0] == COMMAND and call.status in (APPLIED, FAILED, SKIPPED)
+        for call in group.calls
+    )
 
 
 def _value_faults(write_set: WriteSet, find: Callable[[str], TableSchema | None]) -> Iterator[str]:

@@ -34,6 +34,9 @@ HAS_NOTIFICATIONS: Final = 64  # it has Notifications steps
 CHANGES_PRIMARY: Final = 128  # its step is a Primary
 NEEDS_ONLY_PRIMARY: Final = 256  # its caller does not wait for its own host to apply it (rule: primary first)
 
+# The status of a call that the worker has not run, because its session has a result for it already, or refuses it.
+SKIPPED: Final = -1
+
 _encode = msgspec.msgpack.Encoder().encode
 
 Value = None | int | float | str | bytes
@@ -180,6 +183,12 @@ class Addition(msgspec.Struct, array_like=True, frozen=True, tag=13):
     assigned: dict[str, Any]
 
 
+class EndOfCall(msgspec.Struct, array_like=True, frozen=True, tag=17):
+    """The steps since the last of these are the changes of the call at this position in CallGroup.calls."""
+
+    position: int
+
+
 # A changed row is a plain (operation, table, values). `values` is the new image for an insert, the old image for a
 # delete, and both for an update.
 Captured = (
@@ -192,6 +201,7 @@ Captured = (
     | SearchPath
     | Replay
     | Addition
+    | EndOfCall
 )
 
 
@@ -249,6 +259,7 @@ Step = (
     | Replay
     | Fragment
     | Addition
+    | EndOfCall
 )
 
 
@@ -289,14 +300,22 @@ class KeyOrigin(msgspec.Struct, array_like=True, frozen=True):
     term: int
 
 
-class CommandResult(msgspec.Struct, array_like=True, frozen=True):
-    """PostgreSQL: how a queued command has ended. `header` is that of its entry. The last three are a Result."""
+class CallRecord(msgspec.Struct, array_like=True, frozen=True):
+    """One call of a command, and how it has ended."""
 
-    header: bytes
+    header: bytes  # of the caller's payload, with its session and sequence number
     name: str
-    status: int
-    at: int
-    result: bytes
+    # The rest of that payload, for display. It is empty if it is large and the entry has fragments.
+    body: bytes
+    status: int  # APPLIED, FAILED or SKIPPED
+    result: bytes  # as in an Outcome
+
+
+class CallGroup(msgspec.Struct, array_like=True, frozen=True):
+    """The calls that a worker has run in this transaction, for the leader of `term` (rule: commands run once)."""
+
+    term: int
+    calls: list[CallRecord]
 
 
 class Origin(msgspec.Struct, array_like=True, frozen=True):
@@ -311,7 +330,6 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     replayed: list[str]  # the tables of its large statements
     views: list[str]  # those in WriteSet.altered that are materialized views, and so have no fingerprint
     changes: bytes  # the encoded groups for the change feed
-    command: CommandResult | None = None
 
 
 class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
@@ -333,6 +351,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     # If set, the steps, `read_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
     origin: Origin | None = None
+    group: CallGroup | None = None
 
     @classmethod
     def of_steps(cls, steps: list[Step], *, flags: int = 0) -> WriteSet:

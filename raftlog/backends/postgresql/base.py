@@ -35,6 +35,7 @@ from raftlog.backends.postgresql.sessions.connection_parameters import (
     project_role,
 )
 from raftlog.backends.postgresql.table_reader import TableReader
+from raftlog.backends.postgresql.transaction.command_group import PostgreSQLGroup
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.client import effects
 from raftlog.client.node_log import log_for
@@ -161,6 +162,9 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         # If a crash of the server lost entries, the node would confirm reads that miss them until it noticed.
         with self.cursor() as cursor:
             cursor.execute("SET synchronous_commit = local")
+
+    def begin_group(self, *, locks_tables: bool) -> PostgreSQLGroup:
+        return PostgreSQLGroup(self, locks_tables=locks_tables)
 
     def unblocking(self, raw: psycopg.Connection[Any]) -> contextlib.AbstractContextManager[None]:
         return Unblocker(raw).watching()

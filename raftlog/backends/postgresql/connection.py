@@ -20,6 +20,7 @@ from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions.database import NotReplicable
 
@@ -140,7 +141,7 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
         self.local_transaction.commit()
 
     def rollback(self) -> None:
-        self.local_transaction.check_may_end()
+        refuse_end_of_transaction()
         self.local_transaction.rollback()
         self._check_open()
 

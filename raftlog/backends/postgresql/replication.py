@@ -11,7 +11,6 @@ from typing import Any, Protocol
 
 import psycopg
 
-from raftlog.apply.applying import runs_command
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.schema import roles
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
@@ -45,10 +44,6 @@ class Replication(ABC):
         """Make sure that the connection's latest session is on the primary, if need be by calling the function."""
 
     @abstractmethod
-    def may_end_transaction(self) -> bool:
-        """Return whether this thread may run COMMIT or ROLLBACK now."""
-
-    @abstractmethod
     def propose_upkeep(self, transaction: BaseTransaction, statement: UpkeepStatement) -> None:
         """Have the other hosts run an ANALYZE or VACUUM."""
 
@@ -79,9 +74,6 @@ class ClusterReplication(Replication):
     def reach_primary(self, begin_and_roll_back: Callable[[], None]) -> None:
         begin_and_roll_back()
 
-    def may_end_transaction(self) -> bool:
-        return not runs_command()  # its changes must be committed together with its result
-
     def propose_upkeep(self, transaction: BaseTransaction, statement: UpkeepStatement) -> None:
         transaction.propose_upkeep(statement)
 
@@ -108,9 +100,6 @@ class InlineReplication(Replication):
 
     def reach_primary(self, begin_and_roll_back: Callable[[], None]) -> None:
         """The connection has only one session."""
-
-    def may_end_transaction(self) -> bool:
-        return True
 
     def propose_upkeep(self, transaction: BaseTransaction, statement: UpkeepStatement) -> None:
         """There are no other hosts."""

@@ -6,15 +6,14 @@ import contextlib
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from django.db.backends.sqlite3 import base as stock
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
 from raftlog.backends.sqlite3.apply.apply_port import ApplyPort
-from raftlog.backends.sqlite3.apply.deferred_keys import DeferredKeyGuard
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.command_group import SQLiteGroup
 from raftlog.backends.sqlite3.connection.file import FILLING, DatabaseFile, is_complete, open_existing
 from raftlog.backends.sqlite3.connection.raw import Connection, Cursor
 from raftlog.backends.sqlite3.connection.side import SideConnection
@@ -32,6 +31,8 @@ from raftlog.exceptions.database import DatabaseLocked, TransactionConflict, Tra
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
 from raftlog.utils.staleness import local_reads
+
+APPLY_BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
@@ -155,15 +156,22 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self.ensure_connection()
         return ApplyPort(self.local_transaction)
 
-    def batch_guard(self) -> DeferredKeyGuard:
-        return DeferredKeyGuard(self)
+    def begin_group(self, *, locks_tables: bool) -> SQLiteGroup:
+        with self.wrap_database_errors:
+            return SQLiteGroup(self.local_transaction)
+
+    def holds_write_lock(self) -> bool:
+        return self.connection is not None and self.local_transaction.cluster_lock.has_schema_lock
 
     def configure_for_apply(self) -> None:
         # Take the write lock at BEGIN, because upgrading a read lock later can fail without waiting.
         self.transaction_mode = "IMMEDIATE"
-
-    def has_open_transaction(self) -> bool:
-        return has_open_transaction(self.connection)
+        with self.wrap_database_errors:
+            self.connection.execute(f"PRAGMA busy_timeout = {APPLY_BUSY_TIMEOUT_MS}")
+            # After a power failure, the node reapplies any lost entries from its own log.
+            self.connection.execute("PRAGMA synchronous = NORMAL")
+            # In memory, the journal of a statement that changes a large table would be as large as the table.
+            self.connection.execute("PRAGMA temp_store = FILE")
 
     def begin_filling(self) -> None:
         """If the database file does not exist yet, keep applications away from it until end_filling().

@@ -15,7 +15,6 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
-from raftlog.apply.applying import is_applying, runs_command
 from raftlog.backends.sqlite3 import upkeep
 from raftlog.backends.sqlite3.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
@@ -26,6 +25,7 @@ from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo, d
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.transaction import State
+from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.exceptions.database import NotReplicable
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.table_marks import EVERYTHING
@@ -42,10 +42,6 @@ _AUTHORIZER_ACTIONS: Final = {
     StatementKind.RELEASE: (sqlite3.SQLITE_SAVEPOINT, "RELEASE"),
     StatementKind.ROLLBACK_TO: (sqlite3.SQLITE_SAVEPOINT, "ROLLBACK"),
 }
-_ENDS_TRANSACTION: Final = (
-    "COMMIT and ROLLBACK are not allowed while the log is applied, because hosts would diverge; make changes inside "
-    "the command, without ending the transaction"
-)
 
 
 class StatementInterceptor(ABC):
@@ -163,9 +159,11 @@ class StatementInterceptor(ABC):
                 yield
 
     def commit(self) -> None:
+        refuse_end_of_transaction()
         self.transaction.commit()
 
     def rollback(self) -> None:
+        refuse_end_of_transaction()
         self.transaction.rollback()
 
     def close(self) -> None:
@@ -178,7 +176,7 @@ class StatementInterceptor(ABC):
 
     @abstractmethod
     def _is_in_node(self) -> bool:
-        """Return whether this is the node's own connection, which cannot propose entries."""
+        """Return whether this is a connection of the node, which must not wait for the node."""
 
     @abstractmethod
     def _begin(self, info: StatementInfo) -> None: ...
@@ -324,7 +322,7 @@ class ProposingInterceptor(StatementInterceptor):
 
 
 class ApplyingInterceptor(StatementInterceptor):
-    """Runs the statements of the state machine and its commands, and commits them to this host's database.
+    """Runs the statements of the state machine, and commits them to this host's database.
 
     The log has already ordered them, so they wait for nothing but the host's write lock, and nothing is certified.
     """
@@ -367,16 +365,13 @@ class ApplyingInterceptor(StatementInterceptor):
     ) -> None:
         transaction = self.transaction
         transaction.raise_if_dead()
-        if transaction.state is State.IDLE:
-            # Outside a transaction, only the state machine may change the schema, as when it sets up its connection.
-            if is_applying():
-                raise NotReplicable(_ENDS_TRANSACTION)
+        if transaction.state is State.IDLE:  # the state machine is setting up its connection
             self._read(cursor, sql, parameters, info)
             return
         if transaction.state is not State.WRITING:
             self._begin(info)
         # The transaction holds other entries too, so a refusal must undo only this statement. The savepoint needs no
-        # RELEASE, because it ends with the command's own savepoint or with the transaction.
+        # RELEASE, because it ends with the transaction.
         name = "raftlog_statement"
         transaction.savepoint(StatementKind.SAVEPOINT, name)
         self._writer.replay(
@@ -386,17 +381,7 @@ class ApplyingInterceptor(StatementInterceptor):
     def commit(self) -> None:
         transaction = self.transaction
         with transaction.lock:
-            # A command must never commit, because that would split its batch. Other code that runs while the log is
-            # applied, such as a hook, must not commit changed rows, because only this host would have them.
-            is_forbidden = is_applying() if transaction.capture.sink.changes else runs_command()
-            if is_forbidden:
-                raise NotReplicable(_ENDS_TRANSACTION)
             if transaction.state is State.WRITING:
                 transaction.commit_locally()
             else:
                 transaction.commit()
-
-    def rollback(self) -> None:
-        if runs_command():
-            raise NotReplicable(_ENDS_TRANSACTION)
-        super().rollback()

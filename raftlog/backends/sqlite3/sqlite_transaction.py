@@ -16,7 +16,7 @@ from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions.results import Refused
 from raftlog.apply.transactions.step_builder import StepBuilder
-from raftlog.apply.transactions.write_set import FOREIGN_KEYS_OFF, FORMAT, SOLE_WRITER, WriteSet
+from raftlog.apply.transactions.write_set import FOREIGN_KEYS_OFF, FORMAT, SOLE_WRITER, CallGroup, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.savepoints import Savepoints
 from raftlog.backends.sqlite3.capture.triggers import Capture
@@ -108,17 +108,19 @@ class SQLiteTransaction:
                 self._dependencies.read_set.add_all_tables()
                 raise
 
-    def build_write_set(self, *, is_sole_writer: bool) -> WriteSet | None:
-        """Return the captured changes as a write set, or None if nothing has changed."""
+    def build_write_set(self, group: CallGroup | None, *, is_sole_writer: bool) -> WriteSet | None:
+        """Return the captured changes as a write set, or None if nothing has changed and there are no calls."""
         if not self.is_open:
             raise NotReplicable("the transaction was ended by a cursor that is not Django's; use rollback()")
         with self._internal:
             builder = StepBuilder(self._capture.sink.table_schemas)
             builder.add_all(self._capture.sink.changes)
-            if not builder.changes_anything:
+            if not builder.changes_anything and group is None:
                 return None
             steps, read_tables = builder.all_steps(), sorted(builder.read_tables)
-            write_set = WriteSet(FORMAT, self.base, builder.flags, builder.tables, steps, read_tables, read_rows=[])
+            write_set = WriteSet(
+                FORMAT, self.base, builder.flags, builder.tables, steps, read_tables, read_rows=[], group=group
+            )
             if not self._database.pragma("foreign_keys"):
                 write_set.flags |= FOREIGN_KEYS_OFF
             if is_sole_writer:

@@ -24,7 +24,7 @@ from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.apply.transactions.write_set import HAS_REPLAYS, HAS_STATEMENTS, WriteSet
+from raftlog.apply.transactions.write_set import HAS_REPLAYS, HAS_STATEMENTS, CallGroup, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.savepoints import Savepoints
 from raftlog.backends.sqlite3.capture.triggers import Capture
@@ -112,7 +112,12 @@ class Transaction(BaseTransaction):
         self.has_proposed = False
         # The tables whose rows were written or dropped since a schema editor was opened, or None if none is open.
         self.tables_to_check: set[str] | None = None
-        # Whether this is the node's own connection. DatabaseWrapper sets it.
+        # The calls that a command worker has run in the transaction, once it is about to commit.
+        self.group: CallGroup | None = None
+        # Whether this is a command worker's connection. Its entries are rejected unless their leader still leads, and
+        # no result is reported without one. So even a deposed leader's grant needs no confirmation.
+        self.runs_commands = False
+        # Whether this is the connection of the node or its worker. DatabaseWrapper and SQLiteGroup set it.
         self.belongs_to_node = False
 
     # raftlog's own statements
@@ -161,7 +166,7 @@ class Transaction(BaseTransaction):
 
     def _is_fresh_by_lock(self) -> bool:
         held = self.cluster_lock.held
-        return held is not None and held.is_fresh and not held.loss
+        return held is not None and (held.is_fresh or self.runs_commands) and not held.loss
 
     def _wait_for_confirmation(self) -> None:
         self.lock.outside_sqlite(freshness.wait, self.log)
@@ -308,7 +313,7 @@ class Transaction(BaseTransaction):
 
     def _rollback_to(self, change_count: int) -> None:
         # The application may have learned something from the undone changes, so they count as reads. A sole writer
-        # needs no read set, and neither does a command, which the log has already ordered.
+        # needs no read set, and neither does the connection that applies the log.
         if not (self._is_sole_writer or self.cluster_lock.is_exempt):
             self.dependencies.record_undone(change_count)
         self.capture.sink.truncate(change_count)
@@ -353,7 +358,7 @@ class Transaction(BaseTransaction):
         """Commit through the log if anything changed. Raises an error unless the entry is applied."""
         try:
             self.file.check()
-            write_set = self.sqlite.build_write_set(is_sole_writer=self._is_sole_writer)
+            write_set = self.sqlite.build_write_set(self.group, is_sole_writer=self._is_sole_writer)
             if write_set is None:
                 if self.cluster_lock.is_optimistic and not is_single_statement:
                     self._certify_locally()
@@ -455,6 +460,7 @@ class Transaction(BaseTransaction):
         self.pausing.clear()
         self.is_immediate = False
         self._is_sole_writer = False
+        self.group = None
         self.sqlite.defers_foreign_keys = False
         self.cluster_lock.release()
 
@@ -507,7 +513,7 @@ class Transaction(BaseTransaction):
 
     def is_reusable(self) -> bool:
         """Return whether the raw connection can serve another thread after Django has closed it (idle_pool.py)."""
-        return not self.connection.has_own_settings
+        return not (self.connection.has_own_settings or self.belongs_to_node)
 
     def prepare_for_reuse(self) -> None:
         with self.lock:

@@ -75,7 +75,7 @@ class Wanted:
 def first_seen(owner: str, renewed: int) -> float:
     """Return the monotonic time of the first call with these arguments, which the cache remembers. Thread-safe.
 
-    `renewed` is the index of the entry that last renewed the claim of `owner`, so each renewal gets a new time.
+    `renewed` is the locks' counter at the last renewal of the claim of `owner`, so each renewal gets a new time.
 
     Claims expire by the lock clock, which stops while there is no leader. With one voter and no node process, that is
     nearly always. Waiters therefore time claims themselves and report those that went a whole lifetime unrenewed.
@@ -127,7 +127,7 @@ class Attempt:
         return FRONT_QUEUE_TTL if self._ahead(self._claims) < self.wanted.limit - 1 + FRONT else QUEUE_TTL
 
     def _silent(self) -> dict[str, int]:
-        """Return the claims that went a whole lifetime unrenewed, as owner -> index of the last renewal."""
+        """Return the claims that went a whole lifetime unrenewed, as owner -> counter at the last renewal."""
         now = clock.monotonic()
         over = [
             each for each in self._claims if microseconds(now - first_seen(each.owner, each.renewed)) > each.lifetime

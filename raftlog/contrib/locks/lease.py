@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from django.db import router, transaction
 
-from raftlog import is_applying
 from raftlog.contrib import require_app
 from raftlog.contrib.locks.exceptions import LockError, LockLost, StaleToken
 from raftlog.utils import clock
@@ -131,7 +130,7 @@ def guard(resource: str, token: int) -> None:
     if len(resource) > NAME_LENGTH:
         raise ValueError(f"resource has {len(resource)} characters; the limit is {NAME_LENGTH}: shorten it")
     alias = router.db_for_write(NewestToken)
-    if not is_applying() and not transaction.get_connection(alias).in_atomic_block:
+    if not transaction.get_connection(alias).in_atomic_block:
         raise LockError(
             f"guard({resource!r}, …) was called outside a transaction. Move it into the atomic() block on "
             f"DATABASES[{alias!r}] that changes the resource"

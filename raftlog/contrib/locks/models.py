@@ -22,10 +22,12 @@ class LockClock(ReplicatedModel):
     and would expire all locks at once. As a result, this clock never runs more than 10% faster than real time.
     """
 
-    # tick() stores the term and log time of its entry, and adds to `elapsed`, which never decreases.
+    # tick() stores the term and log time of its call, and adds to `elapsed`, which never decreases.
     term: models.BigIntegerField[int, int] = models.BigIntegerField()
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
     elapsed: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
+    # The number of ticks so far. Tickets and fencing tokens are values of it.
+    counter: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
 
     def __str__(self) -> str:
         return f"{self.elapsed / 1e6:.1f} s"
@@ -34,9 +36,9 @@ class LockClock(ReplicatedModel):
 class Claim(ReplicatedModel):
     """One attempt to acquire a lock or a semaphore, which is either waiting in the queue or holding it."""
 
-    # The index of the entry that created the claim, which orders the queue.
+    # LockClock.counter when the claim was created, which orders the queue.
     ticket: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
-    # The fencing token, which is the index of the entry that granted the lock. NULL while waiting.
+    # The fencing token, which is LockClock.counter when the lock was granted. NULL while waiting.
     token: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, db_index=True)
     # The random ID of the attempt.
@@ -46,7 +48,7 @@ class Claim(ReplicatedModel):
     ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
     queue_ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
     expires_at: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
-    # The index of the entry that last renewed it.
+    # LockClock.counter when it was last renewed.
     renewed: models.BigIntegerField[int, int] = models.BigIntegerField()
     # When it acquired the lock or started waiting.
     since: models.DateTimeField[datetime, datetime] = models.DateTimeField()
@@ -73,7 +75,8 @@ class NewestToken(ReplicatedModel):
 class Done(ReplicatedModel):
     """A step that was completed under a lock and must not be repeated (`raft lock --once KEY`)."""
 
-    index: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
+    # LockClock.counter when it was recorded.
+    number: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
     key: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
     at: models.DateTimeField[datetime, datetime] = models.DateTimeField()

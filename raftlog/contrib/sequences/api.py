@@ -10,7 +10,6 @@ from django.db.models import F
 from django.db.transaction import TransactionManagementError
 from django.utils import timezone
 
-from raftlog import CommandContext, is_applying
 from raftlog.contrib import require_app
 
 if TYPE_CHECKING:
@@ -32,16 +31,12 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
         at: The date or datetime that selects the year, month or day. Defaults to now, in the current time zone.
 
     Raises:
-        TransactionManagementError: Called outside a transaction, or inside a command, which must use `allocate()`.
+        TransactionManagementError: Called outside both a transaction and a command.
         TransactionConflict: Raised at commit if a concurrent transaction allocated from the same sequence. Retry it.
         ValueError: An argument is invalid.
     """
     key = key_of(name, restart, at)
     using = database()
-    if is_applying():
-        raise TransactionManagementError(
-            f"next_number({name!r}) inside a command, which runs on every node: use sequences.allocate(ctx, {name!r})"
-        )
     if not transaction.get_connection(using).in_atomic_block:
         shown = "" if using == "default" else repr(using)
         raise TransactionManagementError(
@@ -49,15 +44,6 @@ def next_number(name: str, *, restart: Restart = "never", at: datetime.date | No
             f"Call it and save the numbered row in one `with transaction.atomic({shown}):` block"
         )
     return _advance(key, using)
-
-
-def allocate(ctx: CommandContext, name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:
-    """Return the next number inside a command. It never conflicts, and is used if and only if the command succeeds.
-
-    Takes the command's context and the arguments of `next_number()`, except that `at` defaults to `ctx.now`, in UTC.
-    Raises `ValueError` if an argument is invalid.
-    """
-    return _advance(key_of(name, restart, at or ctx.now), database())
 
 
 def last_number(name: str, *, restart: Restart = "never", at: datetime.date | None = None) -> int:

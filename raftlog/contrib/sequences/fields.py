@@ -41,7 +41,7 @@ class SequenceNumberField(_BigIntegerField):
     """A field that numbers its rows 1, 2, 3, … without gaps: `number = SequenceNumberField("invoice")`.
 
     The first save, which must be in a transaction, allocates the number unless one is already set, for example by a
-    fixture or `allocate()`. After a rollback or a conflict the next save allocates again, because another row may have
+    fixture. After a rollback or a conflict the next save allocates again, because another row may have
     taken it.
 
     Args:

@@ -1,4 +1,4 @@
-"""Show who is waiting on each host, for what and since when, who holds locks, and the slowest recent waits.
+"""Show who is waiting on each host and for what, who holds locks, the running command, and the slowest recent waits.
 
 Waits of under a tenth of a second are not listed. The recent waits are those of the last 15 minutes.
 
@@ -29,8 +29,13 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.result(msgspec.to_builtins(activity._asdict()))
     for delay in activity.delays.values():
         output.line(delay, style="yellow")
-    titles = ["Waiting", "Holding locks", "Slowest recent waits"]
-    for title, activities in zip(titles, [activity.waiting, activity.holding, activity.slowest], strict=True):
+    sections = {
+        "Waiting": activity.waiting,
+        "Holding locks": activity.holding,
+        "Running commands": activity.commands,
+        "Slowest recent waits": activity.slowest,
+    }
+    for title, activities in sections.items():
         output.line(title if activities else f"{title}: none", style="bold")
         for each in activities:
             since = datetime.fromtimestamp(each.began_at).astimezone()

@@ -1,4 +1,4 @@
-"""Show decoded log entries: commands with their arguments, and transactions with their rows.
+"""Show decoded log entries: each call of a command with its arguments, outcome and rows, and each transaction's rows.
 
 Entries are read from this host's node, another node (--node) or a data directory (--data-dir). If the local node does
 not respond, they are read from DATA_DIR. A directory is neither changed nor locked, so it may be a copy or belong to a
@@ -6,6 +6,7 @@ running node.
 
 Without --from, the most recent entries are shown, oldest first. A * marks an uncommitted entry, which a new leader may
 still replace. Row values are labeled with column names, or with positions if the table's schema has changed since.
+Calls that have committed together have the same index.
 
 examples:
   manage.py raft log                                     the last 50 entries
@@ -75,13 +76,15 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
     if options["follow"] and source.commit_index is not None:
         last = min(last, source.commit_index)
     if options["first"] is None:
-        for entry in reversed(reader.newest(matches, first, last, limit)[0]):
+        for entry in reversed(reader.newest(matches, first, last, limit)[0][:limit]):
             show_entry(entry, output)
     else:
+        shown_index = 0
         for shown, entry in enumerate(filter(matches, reader.entries(first, last))):
-            if shown == limit and not options["follow"]:
+            if shown >= limit and entry["index"] > shown_index and not options["follow"]:
                 output.line(f"More: manage.py raft log --from {entry['index']}", style="dim")
                 return
+            shown_index = entry["index"]
             show_entry(entry, output)
     while options["follow"]:
         clock.sleep(FOLLOW_INTERVAL)

@@ -1,11 +1,11 @@
 """Compare log time with the members' clocks, or set it back if it is far ahead.
 
-Commands see log time as ctx.now; idempotency keys, sessions and `restore --to-time` use it too. It follows the clocks
-of a majority, so one wrong clock has no effect. If a majority's clocks were ahead and have been corrected, log time
-stays ahead and runs at half speed until they agree again.
+Commands see log time as context.now; idempotency keys, sessions and `restore --to-time` use it too. It follows the
+clocks of a majority, so one wrong clock has no effect. If a majority's clocks were ahead and have been corrected, log
+time stays ahead and runs at half speed until they agree again.
 
 --set-back corrects log time immediately, by appending a log entry. As a result:
-  - ctx.now is earlier than it was in previous commands. Dates in your own tables are unchanged.
+  - context.now is earlier than it was in previous commands. Dates in your own tables are unchanged.
   - Idempotency keys from the affected period are kept longer. None expires early.
   - `restore --to-time` stops before the first entry with a later time. To restore to a point within the affected
     period, use --to-index.
@@ -44,7 +44,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         return
     if not ahead:
         raise CommandError("Log time is not ahead of the clocks of a majority, so there is nothing to set back.")
-    confirm(output, f"{summary}. Set it back? ctx.now will jump backwards.", options)
+    confirm(output, f"{summary}. Set it back? context.now will jump backwards.", options)
     done = cluster.request("set_time_back", {})
     output.result({"seconds": done["by"] / 1_000_000})
     output.line(f"log time was set back by {format_duration(done['by'] / 1_000_000)}", style="green")

@@ -27,7 +27,6 @@ from django.db import connections
 from raftlog.apply.administration import administration_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import OWN_TABLES
-from raftlog.commands.runner import Runner
 from raftlog.conf import Settings
 from raftlog.exceptions import StorageError
 from raftlog.operations.backup.empty import move_directory
@@ -126,7 +125,7 @@ def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) 
         )
     _drop_own_tables(alias)  # row versions from an earlier log would be ahead of the new log
     _migrate_own_apps(alias)
-    machine = DatabaseStateMachine(alias, Runner())
+    machine = DatabaseStateMachine(alias)
     try:
         machine.apply(EntryBatch(1, [Run(1, 1, log_time)], [encode_configuration(configuration)]))
     finally:

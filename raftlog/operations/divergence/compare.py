@@ -70,7 +70,7 @@ class Comparison(Component):
         # If nodes differ and no majority is known to agree, a description of that. Written by the compare thread.
         self.undecided = ""
         # Saves acknowledged writes that the majority has rejected. The node sets it before the threads start.
-        self.save_lost_writes: SaveLostWrites = lambda indexes, rows, reason: None
+        self.save_lost_writes: SaveLostWrites = lambda indexes, reason: None
         # (history, index, peer): this database differs from the majority's from that entry on. Set by _diverged().
         self._overruled: tuple[History, int, str] | None = None
         self._saved: History | None = None  # of the database whose lost writes have been saved
@@ -216,7 +216,7 @@ class Comparison(Component):
         logger.warning("%s: %s. Its caller gets this error", self._node_id, text, extra=fields)
         if silent:
             with suppress(OSError):  # save_lost_writes() has logged it, and the entry is still in the log
-                self.save_lost_writes([held.index], {}, f"{text}; {', '.join(silent)} may have acknowledged it")
+                self.save_lost_writes([held.index], f"{text}; {', '.join(silent)} may have acknowledged it")
 
     def _ask_all(self, index: int) -> dict[str, dict[str, Any]]:
         return {peer: answer for peer in self._peers() if (answer := self._ask(peer, index)) is not None}
@@ -289,13 +289,9 @@ class Comparison(Component):
         ):
             return
         history, index, peer = self._overruled
-        reader = self.open_reader()
         try:
-            with closing(reader):
-                ask = partial(self._ask_peer, peer)
-                indexes, rows = find_lost_writes(history, index, reader, ask, self._service.read_entry)
-            if indexes:
-                self.save_lost_writes(indexes, rows, f"this host applied entry {index}, which the majority rejected")
+            if indexes := find_lost_writes(history, index, partial(self._ask_peer, peer)):
+                self.save_lost_writes(indexes, f"this host applied entry {index}, which the majority rejected")
         except (RaftlogError, OSError, self.driver_error) as error:
             raise SnapshotError(f"the writes that only this host has applied are not saved yet: {error}") from error
         self._saved = history
@@ -356,7 +352,7 @@ class Comparison(Component):
                 return name(self._diagnoser(reader))
         except self.driver_error as error:
             self.log_unreadable("the rows that differ cannot be read", error)
-            return Divergence(self._node_id, self._watch.history.last_index, False, "unknown", "", 0, [], [], "")
+            return Divergence(self._node_id, self._watch.history.last_index, False, "unknown", [], [], "")
 
     def log_unreadable(self, text: str, error: Exception) -> None:
         fields = log_fields("scan_failed", node=self._node_id, reason=str(error))

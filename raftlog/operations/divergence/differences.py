@@ -25,10 +25,9 @@ from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, as_sum, row
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import row_hash
-from raftlog.commands import codec
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.divergence.secrets import without_secrets
-from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.utils import clock
 from raftlog.utils.redaction import key_without_secrets
 
@@ -319,7 +318,7 @@ def _differing_keys(ours: list[tuple[list[Any], bytes]], theirs: list[tuple[list
 # Describing a divergence
 
 BY_HAND: Final = "not by an entry"
-_KINDS: Final = {COMMAND: "command", TRANSACTION: "transaction", SCHEMA: "schema"}
+_KINDS: Final = {TRANSACTION: "transaction", SCHEMA: "schema"}
 LIKELY_CAUSE: Final = (
     "by hand or, on SQLite, by a process that runs with Django's own ENGINE, as when a uwsgi.ini or a service file "
     "sets another DJANGO_SETTINGS_MODULE"
@@ -333,11 +332,8 @@ class Divergence(msgspec.Struct, frozen=True):
     # The first entry after which it differs. Unless `is_exact` is true, an older entry may be responsible.
     index: int
     is_exact: bool
-    # "command", "transaction", "schema", BY_HAND or "unknown".
+    # "transaction", "schema", BY_HAND or "unknown".
     cause: str
-    # Name and version of the command; "" and 0 for any other cause.
-    command: str
-    version: int
     tables: list[str]
     rows: list[DifferingRow]
     # The node whose rows were compared, or "" if there was none.
@@ -345,21 +341,19 @@ class Divergence(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         at = f"{'since' if self.is_exact else 'since or before'} entry {self.index}"
-        if self.command:
-            by = f"the command {self.command!r} version {self.version} gave a different result here"
-        elif self.cause == BY_HAND:
+        if self.cause == BY_HAND:
             by = f"it was modified outside the log ({LIKELY_CAUSE})"
         else:
             by = f"a {self.cause} entry" if self.cause != "unknown" else "by an entry that is no longer known"
         rows = "; ".join(map(str, self.rows))
-        where = f"in {', '.join(self.tables)}" if self.tables else "in what it returned"
+        where = f"in {', '.join(self.tables)}" if self.tables else "in its result"
         with_peer = f", compared with {self.peer}" if self.peer else ""
         return f"{at}: {by}, {where}{with_peer}{': ' + rows if rows else ''}"
 
 
 @dataclass(slots=True)
 class Diagnoser:
-    """Determines the entry, the command and the rows in which this database first differs.
+    """Determines the entry and the rows in which this database first differs.
 
     The node has already stopped serving, so the search has a time limit and may be inconclusive. Not thread-safe.
     """
@@ -385,7 +379,7 @@ class Diagnoser:
         if not is_exact:
             return 0
         has_failed_there = self._fingerprint(peer, index).get("failed") and not self._history.has_failed_at(index)
-        return index if has_failed_there or self._entry(index)[0] == "schema" else 0
+        return index if has_failed_there or self._kind_of(index) == "schema" else 0
 
     def since(self, differing: int, peer: str) -> Divergence:
         """Diagnose a running hash that differs from that of `peer` and the majority at index `differing`."""
@@ -399,7 +393,7 @@ class Diagnoser:
             return self._at_or_before(index, BY_HAND, tables, self._rows(tables, peer), peer)
         if not is_exact:
             return self._at_or_before(index, "unknown", [], self._rows(tables, peer), peer)
-        return Divergence(self._node_id, index, True, *self._entry(index), tables, self._rows(tables, peer), peer)
+        return Divergence(self._node_id, index, True, self._kind_of(index), tables, self._rows(tables, peer), peer)
 
     def refused(self, held: Held, peer: str) -> Divergence:
         """Diagnose an entry that only this node refused, because of a row that differs from what the log produced."""
@@ -427,7 +421,7 @@ class Diagnoser:
     ) -> Divergence:
         """A divergence whose entry is not known. It names the tables of `rows`, or else `tables`."""
         tables = sorted({row.table for row in rows}) or tables
-        return Divergence(self._node_id, index, False, cause, "", 0, tables, rows, peer)
+        return Divergence(self._node_id, index, False, cause, tables, rows, peer)
 
     def _fingerprint(self, peer: str, index: int) -> dict[str, Any]:
         """Return a peer's response about its running hash at `index`, or {} if it does not respond."""
@@ -439,14 +433,9 @@ class Diagnoser:
         with self._reader.snapshot() as snapshot:
             return snapshot.tables()
 
-    def _entry(self, index: int) -> tuple[str, str, int]:
-        """(kind, command, version) of an entry."""
+    def _kind_of(self, index: int) -> str:
         payload = self._read_entry(index)
-        if payload is not None and payload[0] == COMMAND:
-            with suppress(msgspec.DecodeError):
-                command = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
-                return "command", command.name, command.version
-        return _KINDS.get(payload[0], "unknown") if payload is not None else "unknown", "", 0
+        return _KINDS.get(payload[0], "unknown") if payload is not None else "unknown"
 
     def _is_changed_by_hand(self, tables: list[str]) -> bool:
         """Return whether any of the tables fails to match its own checksum."""

@@ -10,7 +10,6 @@ import logging
 from typing import Any, Final
 
 from raftlog.conf import Settings
-from raftlog.operations.divergence.lost_writes import Rows
 from raftlog.operations.inspection.entries import ALL_VALUES, describe_entry, plain
 from raftlog.operations.inspection.read_log import columns_of
 from raftlog.raft.log.access import create_private
@@ -34,7 +33,7 @@ class LostWrites(Component):
         self._alias = settings.database
         self._read_entry = service.read_entry
 
-    def save(self, indexes: list[int], rows: Rows, reason: str) -> None:
+    def save(self, indexes: list[int], reason: str) -> None:
         """See SaveLostWrites in lost_writes.py."""
         path = self._directory / f"{indexes[0]}-{indexes[-1]}.json"
         logger.critical(
@@ -48,13 +47,14 @@ class LostWrites(Component):
         with columns_of(self._alias) as columns:
             payloads = {index: self._read_entry(index) for index in indexes}
             entries = [
-                describe_entry(index, payload, columns, ALL_VALUES) if payload else {"index": index}
+                item
                 for index, payload in payloads.items()
+                for item in (describe_entry(index, payload, columns, ALL_VALUES) if payload else [{"index": index}])
             ]
         self._directory.mkdir(mode=0o700, exist_ok=True)
         partial = path.with_suffix(".part")
         create_private(partial)
-        partial.write_text(json.dumps(plain({"reason": reason, "entries": entries, "rows": rows}), indent=2))
+        partial.write_text(json.dumps(plain({"reason": reason, "entries": entries}), indent=2))
         rename_durably(partial, path)
 
     def status(self) -> dict[str, Any]:

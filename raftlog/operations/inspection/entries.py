@@ -1,4 +1,4 @@
-"""Describes log entries in readable form: the arguments of a command, or the rows of a transaction.
+"""Describes log entries in readable form: the rows of a transaction, or each call with its arguments, outcome and rows.
 
 Descriptions are plain data, although database values may have types that JSON lacks; see plain(). An entry that cannot
 be decoded is described as such instead of raising an exception. The module keeps no state.
@@ -15,12 +15,17 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.apply import features
+from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.sessions import program_of
 from raftlog.apply.transactions.write_set import (
+    SKIPPED,
     Abort,
     Addition,
+    CallGroup,
+    CallRecord,
     Checksum,
     Deletes,
+    EndOfCall,
     Fragment,
     Inserts,
     Notifications,
@@ -42,6 +47,7 @@ from raftlog.exceptions import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
+from raftlog.raft.server.ports import APPLIED
 from raftlog.uploads.change import decode_change
 from raftlog.utils.redaction import OMITTED
 
@@ -91,18 +97,19 @@ ColumnsOf = Callable[[str, bytes], Columns | None]
 
 
 def describe(batch: EntryBatch, columns_of: ColumnsOf, visible: Visibility) -> Iterator[dict[str, Any]]:
-    """Yield each entry as plain data."""
+    """Yield each entry as plain data. The entry of a command worker yields one item for each call instead."""
     index = batch.first_index
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
         for payload in batch.payloads[start : start + count]:
             moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
             when = {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
-            yield when | describe_entry(index, payload, columns_of, visible)
+            for item in describe_entry(index, payload, columns_of, visible):
+                yield when | item
             index += 1
 
 
-def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
+def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> list[dict[str, Any]]:
     """Describe one entry like describe(), but without its term and time."""
     kind = payload[0]
     entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
@@ -112,14 +119,13 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: V
             entry |= {"session": header.session.hex(), "sequence": header.sequence}
         if kind == kinds.OPEN_SESSION:
             entry["opened_by"] = program_of(payload[HEADER_BYTES:])
-        if kind == kinds.COMMAND:
-            body = codec.decode_command(memoryview(payload)[HEADER_BYTES:])
-            arguments = body.arguments if visible.arguments else None
-            entry |= {"command": body.name, "version": body.version, "arguments": arguments}
-            if body.keyed is not None and visible.arguments:
-                entry |= {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key}
-        elif kind in WRITE_SET_KINDS:
-            entry |= _write_set(decode_write_set(payload[HEADER_BYTES:]), columns_of, visible)
+        if kind in WRITE_SET_KINDS:
+            write_set = decode_write_set(payload[HEADER_BYTES:])
+            if write_set.group is not None and (
+                calls := _calls(entry, write_set, write_set.group, columns_of, visible)
+            ):
+                return calls
+            entry |= _write_set(write_set, columns_of, visible)
         elif kind == kinds.FILE:
             change = decode_change(memoryview(payload)[HEADER_BYTES:])
             name = change.name.decode(errors="replace") if visible.arguments else None
@@ -130,7 +136,7 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: V
             entry["feature_version"] = features.decode(payload)
     except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
         entry["undecodable"] = f"{type(error).__name__}: {error}"
-    return entry
+    return [entry]
 
 
 def time_of(entry: dict[str, Any]) -> datetime.datetime | None:
@@ -147,6 +153,55 @@ def _members(payload: bytes) -> dict[str, Any]:
         "learners": list(configuration.learners),
         "addresses": {node_id: server.address for node_id, server in configuration.servers.items()},
     }
+
+
+def _calls(
+    entry: dict[str, Any], write_set: WriteSet, group: CallGroup, columns_of: ColumnsOf, visible: Visibility
+) -> list[dict[str, Any]]:
+    """Describe the calls that a worker has run. The session and sequence number of each item are its caller's."""
+    steps_of: dict[int, list[Step]] = {}
+    steps: list[Step] = []
+    for step in write_set.steps:
+        if isinstance(step, EndOfCall):
+            steps_of[step.position], steps = steps, []
+        else:
+            steps.append(step)
+    calls = {position: call for position, call in enumerate(group.calls) if call.status != SKIPPED}
+    items = []
+    for position, call in calls.items():
+        header = client_header(call.header)
+        item = entry | {
+            "kind": "command",
+            "call": position,
+            "command": call.name,
+            "bytes": entry["bytes"] // len(calls),
+        }
+        item |= {"session": header.session.hex(), "sequence": header.sequence}
+        item["worker"] = {"session": entry["session"], "sequence": entry["sequence"], "term": group.term}
+        own = msgspec.structs.replace(write_set, steps=steps_of.get(position, []))
+        if call.status != APPLIED:
+            own.fragments = None
+        items.append(item | _arguments(call, visible) | _outcome(call, visible) | _write_set(own, columns_of, visible))
+    return items
+
+
+def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
+    if not (visible.arguments and call.body):
+        return {"arguments": None}
+    try:
+        body = codec.decode_command(call.body)
+    except msgspec.DecodeError:  # the worker has refused it too
+        return {"arguments": None}
+    key = {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key} if body.keyed else {}
+    return {"arguments": body.arguments} | key
+
+
+def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
+    if call.status != APPLIED:
+        failure = read_failure(call.result)
+        return {"outcome": "raised", "exception": failure.name, "message": failure.text if visible.arguments else None}
+    value = codec.decode(call.result) if visible.arguments else None
+    return {"outcome": "returned", "result": value.value if isinstance(value, codec.TypedResult) else value}
 
 
 def _write_set(write_set: WriteSet, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
@@ -256,8 +311,7 @@ def line_of(entry: dict[str, Any]) -> str:
     if "undecodable" in entry:
         return f"cannot be decoded: {entry['undecodable']}"
     if "command" in entry:
-        given = entry["arguments"]
-        return f"{entry['command']} v{entry['version']} {'…' if given is None else _pairs(given)}".rstrip()
+        return _call_line(entry)
     if "changes" in entry:
         return "; ".join(map(_change_line, entry["changes"])) or "changes nothing"
     if "feature_version" in entry:
@@ -270,6 +324,19 @@ def line_of(entry: dict[str, Any]) -> str:
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]
         return "; ".join(parts)
     return f"session {entry['session']} of {entry['opened_by']}" if "opened_by" in entry else ""
+
+
+def _call_line(call: dict[str, Any]) -> str:
+    """For example "shop.buy item_id=3 -> 17; insert shop_order id=17 item_id=3"."""
+    given = call["arguments"]
+    words = [call["command"], "…" if given is None else _pairs(given)]
+    if call.get("term", call["worker"]["term"]) != call["worker"]["term"]:
+        return " ".join(filter(None, [*words, "was rolled back, because the leader had changed"]))
+    if call["outcome"] == "raised":
+        words.append(f"raised {call['exception']}")
+    elif call["result"] is not None:
+        words.append(f"-> {shorten(call['result'])}")
+    return "; ".join([" ".join(filter(None, words)), *map(_change_line, call["changes"])])
 
 
 def _change_line(change: dict[str, Any]) -> str:

@@ -6,10 +6,12 @@ A source may only be used by the thread that created it.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import sys
 from collections.abc import Callable, Iterator
 from functools import cache
+from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
@@ -117,7 +119,8 @@ class Reader:
         """Return up to `limit` matching entries, newest first, and the lowest index that was searched.
 
         A window is read from its oldest entry, so it starts small and grows as entry sizes allow. One that turns out
-        too large is retried in smaller pieces. At least one entry is read, so that every page makes progress.
+        too large is retried in smaller pieces. At least one entry is read, so that every page makes progress. The calls
+        of one entry are never divided between pages, so there may be a few more than `limit`.
         """
         found: list[dict[str, Any]] = []
         window, left = 1, max_bytes
@@ -132,10 +135,10 @@ class Reader:
             if size > left and window > 1:
                 window = max(window // 8, 1)
                 continue
-            for entry in filter(matches, reversed(entries)):
-                found.append(entry)
-                if len(found) == limit:
-                    return found, entry["index"]
+            for index, items in itertools.groupby(filter(matches, reversed(entries)), itemgetter("index")):
+                found += items
+                if len(found) >= limit:
+                    return found, index
             left -= size
             last = begin - 1
             window = min(WINDOW, window * 4, max(1, left * len(entries) // max(size, 1)))

@@ -22,6 +22,7 @@ class NodeActivity(msgspec.Struct):
     delay: str
     activities: list[Activity] = []
     addresses: dict[str, str] = {}  # of the members
+    commands: list[Activity] = []  # the call that its worker is running, if any. `owner` is the command's name
 
 
 class ClusterActivity(NamedTuple):
@@ -31,6 +32,7 @@ class ClusterActivity(NamedTuple):
     waiting: list[Activity]
     holding: list[Activity]
     slowest: list[Activity]  # of the recent waits that are over
+    commands: list[Activity]  # that are running
 
 
 def ask_members(members: Iterable[str], request: Callable[[str], Any]) -> dict[str, NodeActivity]:
@@ -61,4 +63,5 @@ def collect_activity(settings: Settings, timeout: float) -> ClusterActivity:
         waiting=[each for each in found if each.event and not each.is_over],
         holding=[each for each in found if not each.event],
         slowest=[each for each in found if each.is_over][:SLOWEST_SHOWN],
+        commands=[each for node in nodes.values() for each in node.commands],
     )

@@ -149,12 +149,6 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "moved": Condition(
         "is at {address}, but the log has {detail}", "The log is updated as soon as there is a leader.", is_up=True
     ),
-    "older_code": Condition(
-        "does not know {detail}, which no host may propose until it does",
-        "Deploy the newer code on its host, then restart the node:",
-        (_STOP, _RUN),
-        is_up=True,
-    ),
     "wrong_clock": Condition(
         "has a clock that is {detail}",
         "Log time is not affected, but timestamps that this host generates are. Enable NTP:",
@@ -175,12 +169,6 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     "repairing": Condition("{detail}", "It will vote again once it has the lost entries.", reported_as=r"^repairing"),
     "log_damaged": Condition("{detail}", steps=(_STOP, _REPAIR_LOG, _RUN), reported_as=r"^its log is damaged"),
-    "diverged_by_command": Condition(
-        "{detail}",
-        "Fix the command on all hosts first, then:",
-        (_STOP, f"{{node}}$ {_RAFT} repair --database --from-peers", _RUN),
-        reported_as=r"database has diverged.* the command ",
-    ),
     "diverged": Condition("{detail}", steps=(_STOP, _REPAIR_DATABASE, _RUN), reported_as=r"database has diverged"),
     "unknown_entry": Condition(
         "{detail}",

@@ -68,8 +68,6 @@ def _seen_by_others(row: MemberReport) -> Iterator[Cause]:
         yield "runs_twice", " and ".join(row.runs)
     if row.logged_address not in ("", row.address):
         yield "moved", row.logged_address
-    if row.lacks:
-        yield "older_code", " and ".join(row.lacks)
     if row.has_wrong_clock and row.clock_error is not None:
         yield "wrong_clock", describe_clock_error(round(row.clock_error * 1e6))
     if row.silent:
@@ -160,7 +158,7 @@ def _whose_fault(name: str, found: list[Found], report: ClusterReport, here: str
 
 def merge_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
     """Report a diverged database once. If all have diverged, none can repair another, which is a single condition."""
-    diverged = {each["node_id"] for each in found if each["name"] in ("diverged", "diverged_by_command")}
+    diverged = {each["node_id"] for each in found if each["name"] == "diverged"}
     voters = {row.node_id for row in report.members if row.kind in ("voter", "leaving")}
     if len(voters) < 2 or not voters <= diverged:
         return [each for each in found if each["name"] != "warning" or each["text"].partition(": ")[0] not in diverged]

@@ -246,7 +246,6 @@ def _row(
         kind=kind_of(node_id, newest.configuration),
         priority=member.priority if member.address else None,
         runs=next((each.runs for each in seen_by_others if each.runs), []),
-        lacks=member.lacks if member.voter else [],
     )
     if status is None:
         return row

@@ -59,12 +59,7 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
         raise InvalidEntry(
             f"only entries of the kinds {sorted(CLIENT_KINDS)} are proposed; none was appended: a bug in raftlog"
         )
-    if leadership.transfer_to and now < leadership.transfer_deadline:
-        raise LeaderBusy(
-            f"leadership is being transferred to {leadership.transfer_to}", leadership.transfer_deadline - now
-        )
-    if state.ineligible and not state.ineligible_takes_entries:
-        raise LeaderBusy(f"{state.node_id} is the leader but accepts no proposals: {state.ineligible}")
+    must_accept_proposals(state, now)
     size = sum(map(len, payloads))
     limit = state.settings.max_uncommitted_bytes
     if leadership.uncommitted_bytes and leadership.uncommitted_bytes + size > limit:
@@ -73,6 +68,17 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
             f"max_uncommitted_bytes is {limit}: try again later"
         )
     return EntryId(state.append_own(payloads, log_time), state.current_term)
+
+
+def must_accept_proposals(state: ServerState, now: float) -> None:
+    """Raises NotLeader, or LeaderBusy if this leader appends nothing at the moment."""
+    leadership = state.must_lead()
+    if leadership.transfer_to and now < leadership.transfer_deadline:
+        raise LeaderBusy(
+            f"leadership is being transferred to {leadership.transfer_to}", leadership.transfer_deadline - now
+        )
+    if state.ineligible and not state.ineligible_takes_entries:
+        raise LeaderBusy(f"{state.node_id} is the leader but accepts no proposals: {state.ineligible}")
 
 
 def next_append_entries(

@@ -163,6 +163,7 @@ class Raft(ServerState):
     # Proposals and reads
 
     propose = append_entries.propose
+    must_accept_proposals = append_entries.must_accept_proposals
     fetched = append_entries.entries_fetched
     request_read = reads.request_read
     want_lease = read_leases.want_lease

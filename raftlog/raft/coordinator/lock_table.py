@@ -8,7 +8,7 @@ listing the claim. A new leader waits briefly for a request from each node, so t
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
@@ -55,6 +55,7 @@ class HeldBack(NamedTuple):
     peer: str
     request_id: int
     since: float
+    deadlines: Mapping[bytes, float]  # of the forwarded calls among them, by key
 
 
 class LockTable:
@@ -174,8 +175,15 @@ class LockTable:
         sizes = [len(payload) for payload in payloads]
         return self._held_count + len(sizes) <= MAX_HELD and self._held_bytes + sum(sizes) <= MAX_HELD_BYTES
 
-    def hold(self, payloads: list[bytes], peer: str, request_id: int, now: float) -> None:
-        self.held_back.append(HeldBack(payloads, peer, request_id, now))
+    def hold(
+        self,
+        payloads: list[bytes],
+        peer: str,
+        request_id: int,
+        now: float,
+        deadlines: Mapping[bytes, float] | None = None,
+    ) -> None:
+        self.held_back.append(HeldBack(payloads, peer, request_id, now, deadlines or {}))
         self._count(payloads, 1)
 
     def appended(self, payloads: Collection[bytes]) -> None:

@@ -7,7 +7,6 @@
 - log-SEQUENCE-INDEX.segment: entries starting at INDEX (see segment.py); sequence numbers are consecutive
 - wanted: locked by processes that are waiting for the lock (see interest.py)
 - last_end: why the node is not running
-- members: the commands that the other members last reported
 - damaged-NAME: directories of files quarantined by a repair, which no program reads
 - NAME.new: a file under construction, removed at the next startup
 
@@ -33,7 +32,6 @@ LOCK: Final = "lock"
 METADATA: Final = "metadata"
 HARD_STATE: Final = "hard_state"
 BASE: Final = "base"
-MEMBERS: Final = "members"
 LAST_END: Final = "last_end"
 TEMPORARY: Final = ".new"
 
@@ -146,28 +144,6 @@ def check_identity(path: str, metadata: Metadata, *, node_id: str, cluster: str,
                 f"{path} belongs to {name} {found!r}, but the settings specify {expected!r}. "
                 "Give this node its own directory or correct the setting. Never share or rename a data directory"
             )
-
-
-# members
-
-# node id -> name of a command -> versions
-MemberCommands = dict[str, dict[str, list[int]]]
-
-
-def load_members(filesystem: FileSystem, directory: str) -> MemberCommands:
-    """Return an empty mapping if the file is missing or unreadable, since members report their commands again."""
-    path = f"{directory}/{MEMBERS}"
-    if not filesystem.exists(path):
-        return {}
-    try:
-        return msgspec.json.decode(_read_file(filesystem, path), type=MemberCommands)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return {}
-
-
-def save_members(filesystem: FileSystem, directory: str, members: MemberCommands) -> None:
-    """Replace the members file. On OSError, the old file remains."""
-    replace_file(filesystem, f"{directory}/{MEMBERS}", msgspec.json.encode(members))
 
 
 # last_end: `raft run` writes this file and removes it once the node is serving. If no node responds, `raft status` on

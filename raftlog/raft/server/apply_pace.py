@@ -26,7 +26,7 @@ class ApplyPace:
     def __init__(self) -> None:
         self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
         self.is_eager = False  # whether every entry is applied immediately, as if a caller were waiting
-        # Whether somebody may wait for a payload without telling the node. Set once, and only on PostgreSQL.
+        # Whether somebody may wait for a payload without telling the node. Set once, if there is a database.
         self.is_urgent: Callable[[bytes], bool] | None = None
         self._examined_index = self._urgent_index = 0  # the last entry that was passed to it, and that was urgent
         self.feed_is_read_until = -inf  # node/activity.py extends it while a process on this host reads the feed

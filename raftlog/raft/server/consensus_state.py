@@ -14,6 +14,7 @@ Invariants:
 Each condition is notified for a specific reason:
 - `log_sync_work`: there are unsynced entries.
 - `apply_work`: entries are due earlier than the state machine thread expects.
+- `command_work`: calls are waiting for the leader's worker.
 - `files_work`: a committed entry may be a FILE entry.
 - `election_timer_work`, `step_down_timer_work`: a deadline is earlier than the timer expects.
 - `log_writer_idle`: the log writer has finished.
@@ -50,6 +51,7 @@ from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.log.interface import HardStateStore, LogStore
 from raftlog.raft.server import ports
 from raftlog.raft.server.apply_pace import ApplyPace
+from raftlog.raft.server.calls import CallBatch
 from raftlog.raft.server.deferred import DeferredCalls, run
 from raftlog.raft.server.files import FileProgress
 from raftlog.raft.server.lease_publisher import LeasePublisher
@@ -93,6 +95,7 @@ class ConsensusState(LogWriter):
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
         self.files_work = monitor.condition()
+        self.command_work = monitor.condition()
         self.election_timer_work = monitor.condition()
         self.step_down_timer_work = monitor.condition()
         self.role_changed = monitor.condition()
@@ -291,8 +294,6 @@ class ConsensusState(LogWriter):
             wake = self.peers
         if not coordinator.is_idle:
             answers += self._coordinate(now)
-        answers += proposals.refused
-        proposals.refused.clear()
         if coordinator.reads.waiting_for_apply:
             answers += coordinator.reads.applied()
         if ready.reads:
@@ -323,6 +324,8 @@ class ConsensusState(LogWriter):
                 own += sender.take(now)
         if raft.log.stable_index < raft.log.last_index and not self.log_writer_busy:
             self.log_sync_work.notify()
+        if self.proposals.calls:
+            self.command_work.notify()
         if self.files.advance():
             self.files_work.notify()
         # The primary's open batch ends early only for a reader (primary_progress.py).
@@ -389,6 +392,15 @@ class ConsensusState(LogWriter):
         ended = self.proposals.expire(now) + self.coordinator.expire(now)
         return self.process_ready(now, wake=self.peers) + ended
 
+    # The commands thread
+
+    def take_calls(self, now: float) -> CallBatch | None:
+        """Return the next batch for this leader's worker, or None if no call is waiting. Monitor: held."""
+        queue = self.proposals.calls
+        if not queue or self.raft.role is not Role.LEADER or not (calls := queue.take(now)):
+            return None
+        return CallBatch(self.raft.current_term, self._log_time(now), calls)
+
     # The state machine thread
 
     def applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
@@ -407,6 +419,8 @@ class ConsensusState(LogWriter):
     def answer(self, index: int, outcomes: list[ports.Outcome], now: float) -> DeferredCalls:
         """Pass outcomes of the entries up to `index` to their callers, here and on followers. Monitor: held."""
         proposals = self.proposals
+        if proposals.calls:
+            proposals.calls.answered(outcome.key for outcome in outcomes)
         if self.raft.leader_epoch:
             outcomes = [
                 replace(outcome, is_on_primary=True) for outcome in outcomes if proposals.is_awaited(outcome.key)
@@ -454,7 +468,7 @@ class ConsensusState(LogWriter):
             deferred = self._end_callers(NodeUnavailable, text)
             timers = [self.election_timer_work, self.step_down_timer_work]
             conditions = [self.log_sync_work, self.apply_work, *timers, self.log_writer_idle, self.role_changed]
-            for condition in (*conditions, self.files_work):
+            for condition in (*conditions, self.files_work, self.command_work):
                 condition.notify()
         run(deferred)
 

@@ -91,7 +91,7 @@ class Peer:
         if self.peer == state.raft.leader_id:
             # A claim must precede its proposal.
             messages += state.coordinator.take_requests(self.peer, now, with_proposal=bool(state.proposals.to_forward))
-            if (forward := state.proposals.take_forward(self.peer)) is not None:
+            if (forward := state.proposals.take_forward(self.peer, now)) is not None:
                 messages.append(forward)
                 self._has_more = True
         return messages, None

@@ -28,7 +28,7 @@ from raftlog.raft.server.lease_page import Lease
 # Outcomes of proposals
 
 APPLIED: Final = 0  # result: the command's encoded return value
-FAILED: Final = 1  # result: msgpack (type name, text). The command raised the same exception on every node
+FAILED: Final = 1  # result: msgpack (type name, text). The command has raised an exception, and changed nothing
 REFUSED: Final = 2  # the session is unknown or has expired: not applied now
 NOT_PROPOSED: Final = 3  # not applied, now or later. result: msgpack (class name of an exception, text)
 UNKNOWN: Final = 4  # no answer in time: it may be applied, now or later
@@ -64,10 +64,15 @@ class ForwardProposals(Message, frozen=True, tag="fp"):
 
     request_id: int
     payloads: list[bytes]
+    # The key of each call of a command -> the seconds for which its caller still waits.
+    timeouts: dict[bytes, float] = {}  # msgspec copies it
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):
-    """If `first_index` is 0, nothing was appended, and `reason` says why ("not_leader", "overloaded", …)."""
+    """If there is a `reason` ("not_leader", "overloaded", …), nothing was appended or queued.
+
+    `first_index` is 0 in that case, and also if all payloads were calls for the leader's worker.
+    """
 
     request_id: int
     first_index: int

@@ -2,7 +2,8 @@
 
 This node *places* a proposal by appending it, if it is the leader, or by forwarding it to the leader. It places the
 proposal again whenever the leader or term changes, the connection is lost, or the leader rejects it. This is safe
-because each entry carries its session and sequence number (rule: applied once).
+because each entry carries its session and sequence number (rule: applied once). A call of a command takes the same
+route, but ends in the leader's CallQueue instead of its log.
 
 A proposal completes when *this* node has applied it, so that the caller can read its own write. On PostgreSQL, the
 leader may send the outcome of a transaction before that (rule: primary first). Otherwise a proposal fails at
@@ -22,7 +23,6 @@ from typing import Final
 import msgspec
 
 from raftlog.exceptions import (
-    CommandNotSupported,
     LeaderBusy,
     NoLeader,
     NotLeader,
@@ -34,8 +34,8 @@ from raftlog.raft.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTI
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, LockTable
+from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.deferred import DeferredCalls
-from raftlog.raft.server.known_commands import KnownCommands
 from raftlog.raft.server.measures import Histogram
 from raftlog.raft.server.pending_responses import PendingResponses
 from raftlog.raft.server.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
@@ -85,10 +85,8 @@ class Proposals:
         self._waiting_until: dict[float, int] = {}
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
-        # The commands that the voters can apply. node/node.py sets it once. None: no command is checked.
-        self.known_commands: KnownCommands | None = None
-        # Calls for proposals that were refused while they were placed. ConsensusState.process_ready() empties it.
-        self.refused: DeferredCalls = []
+        # The calls for this leader's worker. The node sets it once. Without a database, a call is an entry.
+        self.calls: CallQueue | None = None
         # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
         self.keeps_committed = False
         # Whether the caller of a payload needs only the primary to apply it. node/node.py sets it once, on PostgreSQL.
@@ -103,10 +101,13 @@ class Proposals:
         """Whether a caller waits for this node to apply an entry, and not for the leader to send its outcome."""
         if not self._raft.leader_epoch:
             return bool(self.waiters)
-        return any(waiter.position[0] for waiter in self.waiters.values())
+        return any(waiter.position[0] or self._is_call(waiter.payload) for waiter in self.waiters.values())
 
     def is_awaited(self, key: bytes) -> bool:
         return key in self.waiters or key in self.responses
+
+    def _is_call(self, payload: bytes) -> bool:
+        return payload[0] == COMMAND and self.calls is not None
 
     # From callers
 
@@ -154,34 +155,24 @@ class Proposals:
         Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
         It also does if the response waits for the outcomes.
         """
-        if unsupported := malformed or self._unsupported(message.payloads):
-            text = next(iter(unsupported.values()))
-            return self._forward_response(message.sender, message.request_id, 0, "unsupported", unsupported, text)
+        if malformed:
+            text = next(iter(malformed.values()))
+            return self._forward_response(message.sender, message.request_id, 0, "unsupported", malformed, text)
+        deadlines = {key: now + timeout for key, timeout in message.timeouts.items()}
         passing, held_back = self._partition(message.payloads)
         if held_back and not self._locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
         sends_outcomes = bool(self._raft.leader_epoch) and all(map(self.needs_only_primary, message.payloads))
         response = self._append_forwarded(
-            message.sender, message.request_id, passing, now, expects_commit=not sends_outcomes
+            message.sender, message.request_id, passing, deadlines, now, expects_commit=not sends_outcomes
         )
         if sends_outcomes and response.first_index and not held_back:
             self.responses.add(response, [payload[KEY] for payload in passing])
             return None
         if not held_back or response.reason:
             return response
-        self._locks.hold(held_back, message.sender, message.request_id, now)
+        self._locks.hold(held_back, message.sender, message.request_id, now, deadlines)
         return None
-
-    def _end_refused(self, keys: list[bytes], text: str) -> DeferredCalls:
-        commands = [key for key in keys if self.waiters[key].payload[0] == COMMAND]
-        return self._end(commands, CommandNotSupported, text) + self._end(keys, NotProposed, text)
-
-    def _unsupported(self, payloads: list[bytes]) -> dict[bytes, str]:
-        """On the leader, map the key of each payload that some voter could not apply to the reason."""
-        known_commands = self.known_commands
-        if known_commands is None or self._raft.role is not Role.LEADER:
-            return {}
-        return {payload[KEY]: reason for payload in payloads if (reason := known_commands.refusal(payload))}
 
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the payloads that may be appended now, and those that the write lock holds back."""
@@ -191,18 +182,20 @@ class Proposals:
         return [payload for payload in payloads if not self._locks.holds_back(payload)], held_back
 
     def _append_forwarded(
-        self, peer: str, request_id: int, payloads: list[bytes], now: float, *, expects_commit: bool = True
+        self,
+        peer: str,
+        request_id: int,
+        payloads: list[bytes],
+        deadlines: Mapping[bytes, float],
+        now: float,
+        *,
+        expects_commit: bool = True,
     ) -> ForwardResponse:
-        raft = self._raft
         first_index, reason, text = 0, "", ""
-        if self._unsupported(payloads):  # a voter was added while they were held back, so reject them on the retry
-            return self._forward_response(peer, request_id, 0, "overloaded")
         try:
-            if payloads:
-                first_index = raft.propose(payloads, self._log_time(now), now).index
-                if expects_commit:
-                    raft.expect_commit(peer, first_index + len(payloads) - 1)
-                self._appended(payloads)
+            first_index = self._append(payloads, peer, deadlines, now)
+            if first_index and expects_commit:
+                self._raft.expect_commit(peer, self._raft.log.last_index)
         except NotLeader:
             reason = "not_leader"
         except LeaderBusy as error:
@@ -211,11 +204,31 @@ class Proposals:
             reason = "overloaded"
         return self._forward_response(peer, request_id, first_index, reason, text=text)
 
+    def _append(self, payloads: list[bytes], peer: str, deadlines: Mapping[bytes, float], now: float) -> int:
+        """Append the entries and queue the calls of `peer`, or of this node if that is "".
+
+        Returns the index of the first entry, or 0 if there is none. Raises NotLeader or Overloaded, having done
+        nothing.
+        """
+        entries = [payload for payload in payloads if not self._is_call(payload)]
+        first_index = 0
+        if entries:
+            first_index = self._raft.propose(entries, self._log_time(now), now).index
+            self._appended(entries)
+        if self.calls is not None and len(entries) < len(payloads):
+            if not entries:
+                self._raft.must_accept_proposals(now)
+            for payload in filter(self._is_call, payloads):
+                self.calls.add(payload, deadlines.get(payload[KEY], now), peer)
+        return first_index
+
     def _appended(self, payloads: list[bytes]) -> None:
         self._locks.appended(payloads)
+        waiting_peers: Iterable[str] = self.calls.waiting_peers() if self.calls else ()  # it may be the worker's entry
         if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
-            for peer in self._raft.progress:
-                self._raft.expect_commit(peer, self._raft.log.last_index)
+            waiting_peers = self._raft.progress
+        for peer in waiting_peers:
+            self._raft.expect_commit(peer, self._raft.log.last_index)
 
     def _forward_response(
         self, peer: str, request_id: int, first_index: int, reason: str, keys: Iterable[bytes] = (), text: str = ""
@@ -243,7 +256,9 @@ class Proposals:
         while (held_back := self._locks.take_released()) is not None:
             keys = [payload[KEY] for payload in held_back.payloads]
             if held_back.peer:
-                response = self._append_forwarded(held_back.peer, held_back.request_id, held_back.payloads, now)
+                response = self._append_forwarded(
+                    held_back.peer, held_back.request_id, held_back.payloads, held_back.deadlines, now
+                )
                 responses.append(msgspec.structs.replace(response, keys=keys))
             else:
                 self._place(keys, now)
@@ -287,19 +302,24 @@ class Proposals:
         )
 
     def _find_committed(self, key: bytes) -> tuple[int, int]:
-        """Return the position of a proposal, which the leader has not told if its response waits for the outcome."""
+        """Return the position of a proposal, which the leader has not told for a call, or if it sends the outcome.
+
+        A call's key is within the entry of its group.
+        """
         raft = self._raft
         index = raft.last_applied
         while index < raft.commit_index and (batch := raft.log.slice(index + 1, raft.commit_index, MAX_FORWARD_BYTES)):
             for payload in batch.payloads:
                 index += 1
-                if payload[0] == TRANSACTION and payload[KEY] == key:
+                if payload[0] in (TRANSACTION, SCHEMA) and key in payload:
                     return index, raft.log.term_at(index)
         return 0, 0
 
     def _note_appended(self, keys: Iterable[bytes], first_index: int, term: int) -> None:
-        for index, key in enumerate(keys, first_index):
-            waiter = self.waiters.get(key)
+        waiters = self.waiters
+        entries = (key for key in keys if key not in waiters or not self._is_call(waiters[key].payload))
+        for index, key in enumerate(entries, first_index) if first_index else ():
+            waiter = waiters.get(key)
             if waiter is not None and not (waiter.position[0] and self.is_committed(key)):
                 waiter.position = index, term
 
@@ -323,9 +343,11 @@ class Proposals:
         self._forwarded.clear()
         self.responses.clear()
         self._unplaced.clear()
+        if self.calls is not None:
+            self.calls.clear()
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
-    def take_forward(self, peer: str) -> ForwardProposals | None:
+    def take_forward(self, peer: str, now: float) -> ForwardProposals | None:
         """The proposals to send to `peer` now, if that peer leads."""
         raft = self._raft
         if not self.to_forward or raft.leader_id != peer:
@@ -349,12 +371,13 @@ class Proposals:
         request_id = self._next_request_id
         self._next_request_id += 1
         self._forwarded[request_id] = (peer, keys)
-        return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads)
+        timeouts = {key: self.waiters[key].deadline - now for key in keys if self._is_call(self.waiters[key].payload)}
+        return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads, timeouts)
 
     def forward_answered(self, response: ForwardResponse, now: float) -> DeferredCalls:
         """Handle the leader's response to forwarded proposals."""
         _, keys = self._forwarded.pop(response.request_id, ("", []))
-        if response.first_index:
+        if not response.reason:
             # Those that a write lock did not hold back were appended earlier, so first_index is an upper bound.
             for key in set(keys).difference(response.keys) if response.keys else ():
                 self._note_appended([key], response.first_index, response.term)
@@ -368,7 +391,7 @@ class Proposals:
         refused = self._unplace(keys, were_refused=True)
         ended = [key for key in refused if not self.waiters[key].placements]
         if response.reason == "unsupported":  # the leader has not appended the others either: place them again now
-            answered = self._end_refused(ended, response.text)
+            answered = self._end(ended, NotProposed, response.text)
             self._place(self._unplace(untouched, were_refused=True), now)
             return answered
         if response.reason == "leader_busy":  # the callers keep waiting
@@ -453,11 +476,6 @@ class Proposals:
         keys = [key for key in keys if key in self.waiters]
         if not keys:
             return
-        if unsupported := self._unsupported([self.waiters[key].payload for key in keys]):
-            for key, reason in unsupported.items():
-                if not self.waiters[key].placements:
-                    self.refused += self._end_refused([key], reason)
-            keys = [key for key in keys if key not in unsupported]
         if raft.role is Role.LEADER:
             if not self._append_own(keys, now):
                 self._park(keys, now)
@@ -474,14 +492,14 @@ class Proposals:
         """Append the proposals that the write lock does not hold back. Returns False if all must wait."""
         passing, held_back = self._partition([self.waiters[key].payload for key in keys])
         if passing:
+            deadlines = {key: self.waiters[key].deadline for key in keys} if self.calls is not None else {}
             try:
-                first_index = self._raft.propose(passing, self._log_time(now), now).index
+                first_index = self._append(passing, "", deadlines, now)
             except (NotLeader, Overloaded) as error:
                 self._leader_busy = str(error) if isinstance(error, LeaderBusy) else ""
                 return False
             self._leader_busy = ""
             self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
-            self._appended(passing)
         for payload in passing:
             self.waiters[payload[KEY]].placements += 1
         if held_back:  # the limit for waiting callers covers these too

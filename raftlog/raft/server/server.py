@@ -19,7 +19,6 @@ from queue import SimpleQueue
 from typing import Final
 
 from raftlog.exceptions import (
-    CommandNotSupported,
     InvalidEntry,
     LogCompacted,
     LogTruncated,
@@ -28,7 +27,7 @@ from raftlog.exceptions import (
     NotProposed,
     PayloadTooLarge,
 )
-from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, HEADER_BYTES, KEY
+from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
@@ -203,6 +202,10 @@ class RaftServer:
             while state.raft.is_granted_lease and (now := state.monitor.monotonic()) < deadline:
                 state.role_changed.wait_until(now + DRAIN_INTERVAL)
 
+    def hand_over(self) -> None:
+        """Transfer leadership if this node leads. Blocks for up to two election timeouts. Monitor: takes it."""
+        self._hand_over(self.state.monitor.monotonic() + 2 * self._election_timeout)
+
     def _hand_over(self, deadline: float) -> None:
         """Transfer leadership to the best responsive voter, and wait until this node is no longer the leader."""
         state = self.state
@@ -235,7 +238,7 @@ class RaftServer:
         Monitor: must not be held. Blocks for up to two election timeouts.
         """
         self.state.stop_serving(reason, error)
-        self._hand_over(self.state.monitor.monotonic() + 2 * self._election_timeout)
+        self.hand_over()
         self.state.call_locked(lambda raft, now: raft.resign(now, reason))
 
     def died(self, name: str, error: BaseException) -> None:
@@ -371,8 +374,7 @@ class RaftServer:
                     )
                     refused.append(ports.not_proposed(payload[KEY], PayloadTooLarge, text))
                 elif malformed := self.state.find_malformed([payload]):  # this node may lead by the time it is placed
-                    error = CommandNotSupported if payload[0] == COMMAND else NotProposed
-                    refused.append(ports.not_proposed(payload[KEY], error, malformed[payload[KEY]]))
+                    refused.append(ports.not_proposed(payload[KEY], NotProposed, malformed[payload[KEY]]))
                 else:
                     taken.append(payload)
             if taken:

@@ -25,7 +25,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, Generic, TypeVar
 
@@ -43,7 +43,7 @@ from raftlog.raft.transport.close_codes import (
     WRONG_VERSION,
     with_hint,
 )
-from raftlog.raft.transport.frames import MAX_BODY_BYTES, Codec, FrameReader, FrameWriter
+from raftlog.raft.transport.frames import Codec, FrameReader, FrameWriter
 
 MIN_VERSION: Final = 1
 MAX_VERSION: Final = 1
@@ -79,8 +79,6 @@ class Identity:
     address: str = ""
     # Identifies this process of the node.
     run: str = ""
-    # The commands that this node can apply: name -> versions.
-    commands: Mapping[str, Sequence[int]] = field(default_factory=dict)
     vendor: str = ""
     # The highest feature version that this node supports, or 0 for a client.
     feature_version: int = 0
@@ -109,7 +107,6 @@ class RemoteHello:
     incarnation: str
     # The remaining fields come from About.
     address: str = ""
-    commands: dict[str, list[int]] = field(default_factory=dict)
     vendor: str = ""
     run: str = ""
     found_at: str = ""
@@ -151,7 +148,6 @@ class Proof(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-proof"):
 class About(msgspec.Struct, array_like=True, frozen=True):
     """Details that are only sent to an authenticated side. Every field is also a field of RemoteHello."""
 
-    commands: dict[str, list[int]]
     vendor: str
     # The address that the sender advertises.
     address: str
@@ -219,13 +215,7 @@ def _check_cluster_id(ours: str, theirs: str) -> None:
 
 
 def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) -> bytes:
-    commands = {name: list(versions) for name, versions in identity.commands.items()}
-    body = _encode(About(commands, identity.vendor, identity.address, identity.run, found_at, identity.feature_version))
-    if len(body) > MAX_BODY_BYTES:
-        raise ValueError(
-            f"the names of {len(commands)} commands take more than {MAX_BODY_BYTES} bytes. "
-            "Shorten them, or define fewer commands"
-        )
+    body = _encode(About(identity.vendor, identity.address, identity.run, found_at, identity.feature_version))
     return writer.seal(body, _ABOUT)
 
 

@@ -9,8 +9,8 @@
 
 The network is in memory, as are the nodes' data directories on Linux. Both commands and transactions work.
 
-A cluster does not need Django's test database. It cannot run inside the transaction of a TestCase, because commands are
-applied by other threads on other connections.
+A cluster does not need Django's test database. It cannot run inside the transaction of a TestCase, because a thread of
+the leader runs the commands, on another connection and without a time limit.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from django.test.utils import override_settings
 from raftlog.backends.sqlite3.inspection.contents import MAX_SHOWN, differences, read_contents
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
+from raftlog.commands.hooks import hook_threads
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
@@ -191,7 +192,7 @@ class Cluster:
     # Comparing
 
     def wait_applied(self, *names: str, timeout: float = 10.0) -> int:
-        """Wait until the nodes have applied all committed entries, and return the index of the last one.
+        """Wait until the hooks of commands have run and the nodes have applied all entries. Returns the last index.
 
         Args:
             *names: The nodes to wait for. Defaults to all that are running and not paused. During a partition, name
@@ -203,6 +204,7 @@ class Cluster:
         """
         nodes = [self._node(name) for name in names or self.running if name not in self._paused]
         leader = self._node(self.leader(*(node.name for node in nodes), timeout=timeout))
+        hook_threads.wait(timeout)
         index = leader.server.state.raft.commit_index
 
         def progress() -> str:

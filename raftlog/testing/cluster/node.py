@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from raftlog.apply.state_machine import DatabaseStateMachine
-from raftlog.commands.runner import Runner
 from raftlog.conf import Settings
 from raftlog.exceptions import ApplyStopped
 from raftlog.node.node import STOP_TIMEOUT, Node
@@ -85,7 +84,7 @@ class ClusterNode:
 
     def _start(self) -> None:
         self.gate.set()
-        self.machine = GatedMachine(self._settings.database, Runner(), is_leader=lambda: self.leads)
+        self.machine = GatedMachine(self._settings.database)
         self.machine.gate = self.gate
         channels = self._network.channel_factory(self.name)
         self._node = BareNode(self._settings, state_machine=self.machine, channel_factory=channels)

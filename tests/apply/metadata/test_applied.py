@@ -16,9 +16,9 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.raft.consensus.entries import TRANSACTION, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED
 from tests.apply.conftest import default_database, make_tables, migrated_sqlite
-from tests.apply.log import SESSION, TABLES, apply_all, opened
+from tests.apply.log import SESSION, TABLES, apply_all, inserting, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse import commands
+from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
 
 ITEM = "warehouse_item"
@@ -58,7 +58,7 @@ def transaction(sequence, step, *, base):
 
 
 def mixed_log():
-    """Inserts, updates, deletes, commands and repeats. Some conflict, and some fail after their first row."""
+    """Inserts, updates, deletes and repeats. Some conflict, and some fail after their first row."""
     source, log = random.Random(1), opened()
     log.payloads += log.payloads[1:2] * (FIRST - 4)
     for sequence in range(1, 25):
@@ -71,7 +71,7 @@ def mixed_log():
             with connection.local_transaction.internal():
                 log.raw(transaction(sequence, step, base=base))
         else:
-            log.add(commands.add_item, sequence=sequence, name=f"c{sequence}")
+            log.add(inserting(Item(pk=300 + sequence, name=f"c{sequence}")), sequence=sequence)
             log.raw(log.payloads[-4])
     return log.payloads
 

@@ -28,7 +28,7 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.raft.consensus.entries import TRANSACTION, client_payload
 from tests.apply.log import SESSION, apply_all, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse import commands
+from tests.apply.warehouse.models import Item
 
 ITEM = "warehouse_item"
 
@@ -46,7 +46,7 @@ def kept_and_scanned():
 
 
 class Log:
-    """Entries of both kinds, of which some fail."""
+    """Transactions on the table of items."""
 
     def __init__(self) -> None:
         self.writer = opened()
@@ -63,17 +63,16 @@ class Log:
 def mixed_log(seed: int) -> list[bytes]:
     rng, log = random.Random(seed), Log()
     for number in range(30):
-        choice = rng.randrange(5)
-        if choice == 0:
-            log.writer.add(commands.add_item, name=rng.choice("abcd"), stock=number)
-        elif choice == 1:
-            log.writer.add(commands.take, name=rng.choice("abcd"), quantity=rng.choice([1, 100]))
-        elif choice == 2:
-            log.transaction(Inserts(0, [[1000 + number, f"t{number}", number]]), base=number + 3)
-        elif choice == 3:
-            log.writer.add(commands.delete_row, table="item", pk=rng.randint(4, 20))
-        else:
-            log.transaction(Deletes(0, [[1000, b""]]), base=3)
+        pk, base = rng.randint(1, 6), number + 3
+        step = rng.choice(
+            [
+                Inserts(0, [[pk, rng.choice("abcd"), number]]),
+                Inserts(0, [[1000 + number, f"t{number}", number]]),
+                Updates(0, [2], [[pk, b"", rng.choice([1, -1])]]),
+                Deletes(0, [[pk, b""]]),
+            ]
+        )
+        log.transaction(step, base=rng.choice([3, base, base]))
     return log.writer.payloads
 
 
@@ -94,22 +93,14 @@ def test_the_running_hash_does_not_depend_on_batches(replicated_sqlite, seed):
     assert len({value for value, _ in found[0]}) > 20
 
 
-def test_a_command_that_takes_a_value_from_its_process_gives_another_running_hash(replicated_sqlite):
+def test_another_value_in_a_row_gives_another_running_hash(replicated_sqlite):
     values = []
-    for drawn in (1, 2):
+    for stock in (1, 2):
         with replicated_sqlite():
-            machine, log = new_machine("default"), opened()
-            log.add(commands.add_item, name="same", stock=1)
-            log.add(commands.add_row, table="item", row={"id": 9, "name": "drawn", "stock": 0})
-            apply_all(machine, log.payloads[:4])
-            original = commands.Item.objects.create
-            commands.Item.objects.create = lambda original=original, drawn=drawn, **row: original(
-                **row | {"stock": drawn}
-            )
-            try:
-                apply_all(machine, log.payloads[4:])
-            finally:
-                del commands.Item.objects.create
+            machine, log = new_machine("default"), Log()
+            log.transaction(Inserts(0, [[1, "same", 1]]), base=3)
+            log.transaction(Inserts(0, [[2, "other", stock]]), base=4)
+            apply_all(machine, log.writer.payloads)
             values.append([machine.watch.history.value_at(i) for i in range(4, 6)])
             assert set(machine.watch.history.differences_at(5)) == {ITEM}
             machine.close()
@@ -120,7 +111,7 @@ def test_a_command_that_takes_a_value_from_its_process_gives_another_running_has
 def test_the_running_hash_survives_a_restart(replicated_sqlite):
     with replicated_sqlite():
         machine, log = new_machine("default"), opened()
-        log.add(commands.add_item, name="a")
+        log.add_item("a")
         apply_all(machine, log.payloads)
         value = machine.watch.value_at(4)
         machine.close()
@@ -132,14 +123,14 @@ def test_the_running_hash_survives_a_restart(replicated_sqlite):
 
 def test_rows_that_were_there_before_count(replicated_sqlite):
     with replicated_sqlite():
-        commands.Item.objects.create(id=1, name="from before")
+        Item.objects.create(id=1, name="from before")
         other = raw()
         for table in ("raftlog_appliedindex", "raftlog_tables", "raftlog_rows"):
             other.execute(f"DROP TABLE {table}")
         other.close()
         connection.close()
         machine, log = new_machine("default"), opened()
-        log.add(commands.add_item, name="a")
+        log.add_item("a")
         apply_all(machine, log.payloads)
         kept, scanned = kept_and_scanned()
         assert kept == scanned
@@ -155,7 +146,7 @@ def refused(steps, *, base, edit, entries=()):
     machine, log = new_machine("default"), Log()
     log.transaction(Inserts(0, [[1, "a", 1], [2, "b", 2]]), base=3)
     for entry in entries:
-        log.writer.add(*entry[:1], **entry[1])
+        log.transaction(entry, base=4)
     log.transaction(*steps, base=base)
     apply_all(machine, log.writer.payloads[:-1])
     if edit:
@@ -192,9 +183,9 @@ def test_a_refusal_after_an_edit_by_hand_is_unexplained(replicated_sqlite, steps
 @pytest.mark.parametrize(
     ("steps", "entry"),
     [
-        ([Updates(0, [2], [[1, OLD, 7]])], (commands.change_rows, {"table": "item", "pk": 1, "values": {"stock": 5}})),
-        ([Inserts(0, [[3, "c", 3]])], (commands.add_row, {"table": "item", "row": {"id": 3, "name": "x"}})),
-        ([Updates(0, [2], [[1, OLD, 7]])], (commands.delete_row, {"table": "item", "pk": 1})),
+        ([Updates(0, [2], [[1, OLD, 7]])], Updates(0, [2], [[1, OLD, 5]])),
+        ([Inserts(0, [[3, "c", 3]])], Inserts(0, [[3, "x", 0]])),
+        ([Updates(0, [2], [[1, OLD, 7]])], Deletes(0, [[1, OLD]])),
     ],
 )
 def test_a_refusal_that_an_earlier_entry_explains_is_not_unexplained(replicated_sqlite, steps, entry):
@@ -271,32 +262,3 @@ def test_a_short_transaction_that_fails_leaves_nothing_and_releases_the_write_lo
         with port.short_transaction(Mode.TOGETHER) as cursor:
             cursor.execute("UPDATE raftlog_appliedindex SET log_time = %s", [77])
         assert (read_applied(connection).index, read_applied(connection).log_time) == (3, 77)
-
-
-def test_a_schema_that_a_command_has_changed_does_not_stop_the_next_transactions(replicated_sqlite):
-    """The triggers that watch foreign keys name a table that the command has dropped."""
-    with replicated_sqlite():
-        machine, log = new_machine("default"), Log()
-        log.writer.add(commands.add_item, name="watched", stock=1)
-        apply_all(machine, log.writer.payloads)
-        del log.writer.payloads[:]
-        with machine._open()[0].connection.cursor() as cursor:
-            cursor.execute("CREATE TABLE upstairs (id integer PRIMARY KEY)")
-            cursor.execute("CREATE TABLE beside (id integer PRIMARY KEY, up integer REFERENCES upstairs (id))")
-        machine._database.close()
-        machine._open()
-        [watching] = connection.connection.execute(
-            "SELECT count(*) FROM sqlite_temp_master WHERE tbl_name IN ('upstairs', 'beside')"
-        ).fetchone()
-        assert watching
-        other = raw()
-        other.execute("ALTER TABLE upstairs RENAME TO downstairs")
-        other.close()
-        log.transaction(Inserts(0, [[1000, "t", 0]]), base=4)
-        [outcome] = apply_all(machine, log.writer.payloads)
-        assert outcome.status == 0
-        command = log.writer.add(commands.add_item, name="watched again", stock=1)  # only commands need the triggers
-        assert [outcome.status for outcome in apply_all(machine, [command])] == [0]
-        names = connection.connection.execute("SELECT group_concat(sql) FROM sqlite_temp_master").fetchone()[0]
-        assert "downstairs" in names
-        assert "upstairs" not in names

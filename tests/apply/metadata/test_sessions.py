@@ -9,12 +9,10 @@ from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata import sessions as sessions_module
 from raftlog.apply.metadata.sessions import NONE_RESULT, SESSION_TABLES, SESSION_TTL, Result, Sessions, read_sessions
-from raftlog.exceptions import ApplyStopped
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
 from raftlog.raft.server.ports import APPLIED, REFUSED
-from tests.apply.log import SESSION, START, apply_all, batch, dump, opened, value_or_failure
+from tests.apply.log import SESSION, START, apply_all, batch, dump, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 
 
@@ -176,14 +174,12 @@ def test_the_tables_say_the_same_as_the_memory(sqlite):
     """After any operations, a machine that reads the tables again has the same sessions."""
     machine = new_machine("default")
     log = opened()
-    take = {}
-    log.add(commands.add_item, name="nail", stock=50)
-    for _ in range(4):
-        take = log.add(commands.take, name="nail", quantity=1)
-    log.add(commands.fail, kind="value")
-    log.add(commands.take, name="nail", quantity=1, acknowledged_below=4)
-    log.add(commands.take, name="nail", quantity=1, acknowledged_below=6)
-    payloads = [*log.payloads, take]
+    for name in "abcde":
+        repeated = log.add_item(name)
+    log.add_item("a")  # this one fails
+    log.add_item("f", acknowledged_below=4)
+    log.add_item("g", acknowledged_below=6)
+    payloads = [*log.payloads, repeated]
     apply_all(machine, payloads, [6, 2, 1, 1])
     expired = START + SESSION_TTL + 1
     with read_sessions(connection) as sessions:
@@ -197,7 +193,7 @@ def test_the_tables_say_the_same_as_the_memory(sqlite):
         machine.apply(batch([newcomer], machine.last_applied + 1, log_time=at))
     assert SESSION not in [row[0] for row in dump()["raftlog_clientsession"]]
     assert not dump()["raftlog_sessionresult"]
-    assert Item.objects.get().stock == 44
+    assert Item.objects.count() == 7
 
 
 def test_a_session_names_its_program_and_host(database):
@@ -213,16 +209,3 @@ def test_a_session_names_its_program_and_host(database):
     (row,) = dump()["raftlog_clientsession"]
     assert row[-1].startswith("manage.py runserver (process 7) on web-1\ufffdxxx")
     assert len(row[-1]) < 200
-
-
-def test_a_stopped_entry_has_not_touched_its_session(sqlite):
-    """The databases of two nodes at one index are equal, even if one of them stopped there."""
-    log = opened()
-    log.add(commands.add_item, name="nail")
-    log.add(commands.fail, kind="os", acknowledged_below=2)
-    machine = new_machine("default")
-    with pytest.raises(ApplyStopped, match="OSError"):
-        apply_all(machine, log.payloads)
-    with read_sessions(connection) as sessions:
-        assert (sessions.find(SESSION).acknowledged_below, kept(sessions)) == (0, [1])
-    assert value_or_failure(machine.apply(batch([log.payloads[3]], 5))[0]) == 4

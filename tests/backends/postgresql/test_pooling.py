@@ -4,12 +4,13 @@ import os
 import socket
 import subprocess
 from contextlib import ExitStack, closing
+from contextvars import Context
 
 import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog import checks
-from raftlog.apply.applying import applying
+from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import load_settings
@@ -164,11 +165,11 @@ def test_a_write_through_a_second_alias_is_replicated_and_outlives_a_rollback(st
     database.assert_equal()
 
 
-def test_a_command_cannot_use_a_second_alias(stack, database, monkeypatch):
-    second = another(stack, database)
-    monkeypatch.setattr(applying, "command", object(), raising=False)
+def test_a_command_cannot_use_a_second_alias(stack, database):
+    second, of_command = another(stack, database), Context()
+    of_command.run(in_command.set, True)
     with pytest.raises(NotReplicable, match="second alias 'another'"):
-        second.run("SELECT 1")
+        of_command.run(second.run, "SELECT 1")
 
 
 def test_a_second_alias_with_a_stock_engine_is_reported(stack, database):

@@ -18,7 +18,7 @@ from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from raftlog.operations.divergence.digest import Digest, PinnedReader
 from tests.backends.cluster import Cluster
-from tests.backends.conftest import contents, end_with
+from tests.backends.conftest import contents
 from tests.seeds import seeds
 
 NOTES = """
@@ -234,21 +234,6 @@ def test_the_applications_own_statements_are_replicated_in_order_with_the_rows(i
     with pytest.raises(IntegrityError):
         other.run("INSERT INTO own (rowid, body) VALUES (7, 'again')")
     indexed.assert_equal()
-
-
-def test_a_command_fills_the_index_on_each_host(cluster):
-    cluster.hosts[0].script(OUTSIDE[0] + "CREATE VIRTUAL TABLE own USING fts5(body);")
-    cluster.assert_equal()
-    for host in cluster.hosts:
-        with host.connection.applying() as port, transaction.atomic(host.name):
-            add(host)
-            host.run("UPDATE note SET body = 'green tea'")
-            host.run("INSERT INTO own (rowid, body) VALUES (7, 'tea')")
-            port.record(99)
-            end_with(port, 99)
-    check(cluster, ["outside"])
-    (versions,) = {host.applier.versions.table("own").changed for host in cluster.hosts}
-    assert versions == 99
 
 
 def test_a_search_that_a_transaction_relies_on_is_certified(indexed):

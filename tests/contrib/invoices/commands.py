@@ -6,5 +6,5 @@ from tests.contrib.invoices.models import Invoice
 
 
 @command
-def issue(ctx, *, token: str) -> int:
-    return Invoice.objects.create(token=token, number=sequences.allocate(ctx, "invoice")).number
+def issue(*, token: str) -> int:
+    return Invoice.objects.create(token=token, number=sequences.next_number("invoice")).number

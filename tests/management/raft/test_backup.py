@@ -14,7 +14,6 @@ from raftlog.raft.consensus.log_base import LogBase
 from tests.apply.conftest import sqlite_database
 from tests.apply.log import CLUSTER, START, apply_all, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse.commands import add_item
 from tests.operations.backup.test_private import mode_of, no_umask
 
 
@@ -36,7 +35,7 @@ def applied(tmp_path, django_db_blocker, monkeypatch):
     with django_db_blocker.unblock(), sqlite_database(tmp_path):
         machine = new_machine("default")
         writer = opened()
-        writer.add(add_item, name="screw")
+        writer.add_item("screw")
         apply_all(machine, writer.payloads)
         machine.close()
         yield

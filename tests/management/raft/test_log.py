@@ -16,6 +16,7 @@ from raftlog.operations.inspection import read_log
 from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
 from raftlog.raft.log import open_storage
 from raftlog.utils import clock
+from tests.apply.log import group_of
 
 SECOND = 1_000_000
 START = 1_767_225_600 * SECOND  # 2026-01-01
@@ -31,11 +32,11 @@ def entries(first, count, term):
             session=SESSION,
             sequence=n,
             acknowledged_below=0,
-            body=codec.encode_command(name, 1, {"item": n}),
+            body=codec.encode_command(name, {"item": n}),
         )
         for n, name in names.items()
     ]
-    payloads[0] = NO_OP_PAYLOAD
+    payloads = [NO_OP_PAYLOAD, *(group_of(call, term=term) for call in payloads[1:])]
     return EntryBatch(first, [Run(count=1, term=term, log_time=START + n * SECOND) for n in names], payloads)
 
 
@@ -71,7 +72,7 @@ def test_raft_log_shows_the_newest_entries_of_a_directory(directory):
     assert indices("--limit", "3") == [28, 29, 30]
     assert len(indices()) == 30
     lines = shown("--limit", "1")
-    assert lines == ["       30     2  2026-01-01T00:00:30.000  command       shop.sell v1 item=30"]
+    assert lines == ["       30     2  2026-01-01T00:00:30.000  command       shop.sell item=30"]
 
 
 def test_a_page_names_the_command_for_the_next_one(directory):

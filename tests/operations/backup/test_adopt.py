@@ -27,7 +27,6 @@ from raftlog.utils.staleness import local_reads
 from tests.apply.conftest import default_database, make_tables
 from tests.apply.log import batch, opened
 from tests.apply.machines import new_machine
-from tests.apply.primary import add_item
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
 
@@ -78,7 +77,7 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
         writer = opened()
         writer.payloads.clear()
         writer.open()
-        add_item(writer, "four")
+        writer.add_item("four")
         machine.apply(batch(writer.payloads, 2))
         machine.close()
         with local_reads():  # no node runs

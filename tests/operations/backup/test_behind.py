@@ -7,6 +7,7 @@ from contextlib import closing
 import pytest
 from django.core.management import CommandError, call_command
 
+from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.conf import load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.operations.backup import behind
@@ -20,12 +21,11 @@ from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.snapshots.unreplicated import inspect_database
 from tests.apply.log import CLUSTER, apply_all, batch, opened
 from tests.apply.machines import new_machine
-from tests.apply.warehouse import commands
 
 MEMBERS = {name: f"ws://{name}:1" for name in "abc"}
 THREE = Configuration(CLUSTER, {name: Server(address) for name, address in MEMBERS.items()}, tuple("abc"))
 APPLIED = [encode_configuration(THREE), NO_OP_PAYLOAD]
-WRITE = opened().add(commands.add_item, name="acknowledged")
+WRITE = opened().add(WriteSet.of_steps([]))
 
 
 @pytest.fixture

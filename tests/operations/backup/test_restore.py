@@ -26,7 +26,6 @@ from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
 from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
-from tests.apply.primary import add_item
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
 from tests.operations.backup.test_schedule import Service
@@ -45,7 +44,7 @@ def backup(replicated, tmp_path):
     """(path, later entries). The backup was made at entry 4, and has one item. The later entries add two more."""
     machine, log = new_machine("default"), opened()
     for name in ("in the backup", "archived", "too late"):
-        add_item(log, name)
+        log.add_item(name)
     apply_all(machine, log.payloads[:4])
     path = tmp_path / "backup"
     header = back_up_to_file(

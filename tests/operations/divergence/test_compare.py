@@ -132,7 +132,7 @@ def holding(comparison):
 def test_a_rejected_entry_is_saved_if_a_silent_host_may_have_acknowledged_it(monkeypatch, peers, is_saved):
     comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
     watch, saved = holding(comparison), []
-    comparison.save_lost_writes = lambda indexes, rows, reason: saved.append((indexes, reason))
+    comparison.save_lost_writes = lambda indexes, reason: saved.append((indexes, reason))
     comparison.compare()
     comparison.compare()
     assert not watch.must_hold(11)

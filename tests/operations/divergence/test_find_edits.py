@@ -14,7 +14,6 @@ from raftlog.operations.divergence.scan import Scanner
 from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
 from tests.apply.metadata.test_applied import replicated
-from tests.apply.warehouse import commands
 from tests.operations.divergence.test_compare import Service
 
 FAILURE = sqlite3.OperationalError("unable to open database file")
@@ -23,9 +22,9 @@ FAILURE = sqlite3.OperationalError("unable to open database file")
 @pytest.fixture
 def comparison(tmp_path, django_db_blocker):
     """Of a node whose table warehouse_item was edited by hand."""
-    log = opened()
-    log.add(commands.add_item, name="nail")
     with django_db_blocker.unblock(), replicated("sqlite", tmp_path) as other:
+        log = opened()
+        log.add_item("nail")
         with closing(new_machine()) as machine:
             apply_all(machine, log.payloads)
         other.executescript("UPDATE warehouse_item SET stock = 7; PRAGMA wal_checkpoint(TRUNCATE)")

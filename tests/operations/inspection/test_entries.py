@@ -9,10 +9,14 @@ import msgspec
 
 from raftlog.apply.transactions.write_set import (
     FORMAT,
+    SKIPPED,
     Abort,
     Addition,
+    CallGroup,
+    CallRecord,
     Checksum,
     Deletes,
+    EndOfCall,
     Inserts,
     Primary,
     SequencePositions,
@@ -23,6 +27,7 @@ from raftlog.apply.transactions.write_set import (
     reservation,
 )
 from raftlog.commands import codec
+from raftlog.commands.failures import encode_failure
 from raftlog.operations.inspection.entries import ALL_VALUES, NO_VALUES, Columns, describe, line_of, plain
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import (
@@ -36,6 +41,8 @@ from raftlog.raft.consensus.entries import (
     Run,
     client_payload,
 )
+from raftlog.raft.server.ports import APPLIED, FAILED
+from tests.apply.log import group_of
 
 SESSION = bytes(range(16))
 SCHEMA_DIGEST = b"12345678"  # digest of the table's columns
@@ -82,12 +89,32 @@ def test_every_entry_has_index_term_time_kind_and_size():
 
 def test_a_command_is_described_with_its_arguments():
     arguments = {"item": 3, "note": "n" * 99, "price": Decimal("1.50"), "at": datetime.date(2026, 1, 2)}
-    entry = entry_of(client(COMMAND, codec.encode_command("shop.buy", 2, arguments)))
-    assert (entry["command"], entry["version"], entry["arguments"]) == ("shop.buy", 2, arguments)
+    entry = entry_of(group_of(client(COMMAND, codec.encode_command("shop.buy", arguments)), term=3))
+    assert (entry["command"], entry["arguments"]) == ("shop.buy", arguments)
     line = line_of(entry)
-    assert line.startswith("shop.buy v2 item=3 note='nnn")
+    assert line.startswith("shop.buy item=3 note='nnn")
     assert "…" in line
     assert json.loads(json.dumps(plain(entry)))["arguments"]["price"] == "1.50"
+
+
+def test_each_call_of_a_group_is_an_item_with_its_own_outcome_and_rows():
+    def record(number, status, result):
+        body = codec.encode_command("shop.add", {"number": number})
+        return CallRecord(client_payload(COMMAND, b"c" * 16, number, 0, b""), "shop.add", body, status, result)
+
+    calls = [record(1, APPLIED, codec.encode(7)), record(2, FAILED, encode_failure(KeyError("no")))]
+    calls += [record(3, SKIPPED, b""), record(4, APPLIED, codec.encode(8))]
+    steps = [Inserts(0, [[7, "nail", 5]]), EndOfCall(0), Inserts(0, [[8, "nut", 5]]), EndOfCall(3)]
+    write_set = WriteSet(FORMAT, 6, 0, [("shop_item", SCHEMA_DIGEST)], steps, [], [], group=CallGroup(3, calls))
+    payload = client(TRANSACTION, encode_write_set(write_set))
+    items = list(describe(EntryBatch(7, [Run(1, 3, TIME)], [payload]), columns_of, ALL_VALUES))
+    assert [(item["index"], item["sequence"], item["outcome"]) for item in items] == [
+        (7, 1, "returned"),
+        (7, 2, "raised"),
+        (7, 4, "returned"),
+    ]
+    assert [[change["values"]["id"] for change in item["changes"]] for item in items] == [[7], [], [8]]
+    assert (items[0]["result"], items[1]["exception"]) == (7, "KeyError")
 
 
 def test_the_rows_of_a_transaction_are_described_with_column_names():
@@ -117,8 +144,8 @@ def test_values_are_named_by_position_where_the_table_had_another_schema():
 
 
 def test_without_arguments_no_value_is_shown():
-    body = codec.encode_command("shop.buy", 1, {"card": "4111"}, codec.Keyed("user 4111", "order-4111", b""))
-    command = entry_of(client(COMMAND, body), arguments=False)
+    body = codec.encode_command("shop.buy", {"card": "4111"}, codec.Keyed("user 4111", "order-4111", b""))
+    command = entry_of(group_of(client(COMMAND, body), result=codec.encode("4111"), term=3), arguments=False)
     changed = [
         Inserts(0, [[1, "4111", 5]]),
         Updates(0, [1], [["4111", b"h" * 16, "4111"]]),
@@ -128,7 +155,7 @@ def test_without_arguments_no_value_is_shown():
     changes = entry_of(rows(*changed), arguments=False)
     for entry in (command, changes):
         assert "4111" not in line_of(entry) + json.dumps(plain(entry))
-    assert line_of(command) == "shop.buy v1 …"
+    assert line_of(command) == "shop.buy …"
     assert line_of(changes) == "insert shop_item; update shop_item; delete shop_item; add shop_item"
 
 
@@ -156,7 +183,7 @@ def test_other_kinds_of_entries_are_described_in_one_line():
 
 
 def test_an_entry_that_cannot_be_decoded_is_described_as_such():
-    for kind in (COMMAND, TRANSACTION, SCHEMA):
+    for kind in (TRANSACTION, SCHEMA):
         assert "cannot be decoded" in line_of(entry_of(client(kind, b"\xc1\xff")))
     wrong = WriteSet(format=FORMAT, base=6, flags=0, tables=[], steps=[Inserts(5, [[1]])], read_tables=[], read_rows=[])
     assert "IndexError" in line_of(entry_of(client(TRANSACTION, encode_write_set(wrong))))

@@ -97,11 +97,6 @@ DIVERGED = "this node's database has diverged since entry 5: "
             [f"c$ {STOP}", "c$ repair --database", "c$ run"],
         ),
         (
-            {"problems": [f"{DIVERGED}the command 'dice' version 1 gave a different result here"]},
-            "diverged_by_command",
-            [f"c$ {STOP}", "c$ repair --database --from-peers", "c$ run"],
-        ),
-        (
             {
                 "problems": [
                     text := "entry 7 is the command 'x' version 1, which this node does not know",
@@ -201,14 +196,6 @@ def test_a_node_that_does_not_run_is_shown_with_the_reason_in_its_directory(tmp_
     assert steps_of(report.conditions[0]) == ["d$ recover --rejoin", "d$ run", "b$ add d ws://h:4"]
     forget_last_end(tmp_path)
     assert report_of(here, a=status("a"), b=status("b", role="leader")).conditions[0]["name"] == "unreachable"
-
-
-def test_a_voter_with_older_code_is_up_and_named_once():
-    leader = status("b", role="leader")
-    leader["members"]["c"] |= {"lacks": ["shop.pay version 2"]}
-    report = report_of(settings(), a=status("a"), b=leader, c=status("c"))
-    (older,) = report.conditions
-    assert (older["name"], older["node_id"], steps_of(older), report.voters_up) == ("older_code", "c", RESTART, 3)
 
 
 def test_a_voter_with_a_wrong_clock_is_up_and_named_with_what_sets_it():

@@ -2,6 +2,7 @@
 
 import json
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import django
 from django.db import close_old_connections, connection, transaction
@@ -10,7 +11,7 @@ import raftlog
 
 
 def propose_twice(command, **arguments):
-    """Put the entry into the log twice, as a change of leader can."""
+    """Send the call twice, as a change of leader can."""
     from raftlog.client.propose import current_session
 
     proposer = current_session().proposer
@@ -22,19 +23,26 @@ def propose_twice(command, **arguments):
         del proposer.propose
 
 
+def at_once(*calls):
+    """Make each call in a thread. Return their results, or the names of their exceptions."""
+    with ThreadPoolExecutor(len(calls)) as pool:
+        futures = [pool.submit(call) for call in calls]
+    return [type(future.exception()).__name__ if future.exception() else future.result() for future in futures]
+
+
 if __name__ == "__main__":
     django.setup()
     from raftlog.contrib import sequences
     from tests.processes.errands import commands
 
     names = {**vars(commands), "raftlog": raftlog, "sequences": sequences, "propose_twice": propose_twice}
-    names["atomic"] = transaction.atomic()
+    names |= {"atomic": transaction.atomic(), "at_once": at_once}
     for line in sys.stdin:
         if not connection.in_atomic_block:
             close_old_connections()  # each line is a new request
         try:
             response = eval(line, names)
         except Exception as error:  # noqa: BLE001
-            response = {"error": type(error).__name__, "text": str(error)}
+            response = {"error": type(error).__name__, "text": str(error), "cause": str(error.__cause__)}
         sys.stdout.write(json.dumps(response, default=repr) + "\n")
         sys.stdout.flush()

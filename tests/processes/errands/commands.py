@@ -1,3 +1,11 @@
+import contextlib
+import multiprocessing
+import os
+import resource
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+
 from django.db import connection, transaction
 
 from raftlog import command
@@ -15,26 +23,124 @@ def run(sql, *parameters):
         return cursor.fetchall() if cursor.description else None
 
 
+def path_of(name):
+    return load_settings().data_dir / name
+
+
 def leave_mark(name):
-    with (load_settings().data_dir / name).open("a") as file:
+    with path_of(name).open("a") as file:
         file.write("x")
 
 
+def mark_when_released(name):
+    """A hook that hangs until a test creates a file."""
+    while not path_of(f"release {name}").exists():
+        time.sleep(0.02)
+    leave_mark(f"hook of {name}")
+
+
 @command(raises=[Declined])
-def add(ctx, *, name: str, parent: int | None = None, declines: bool = False) -> int:
-    [[key]] = run("INSERT INTO errand (name, parent, entry) VALUES (%s, %s, %s) RETURNING id", name, parent, ctx.index)
-    ctx.on_leader(lambda: leave_mark(f"effect of {name}"))
-    transaction.on_commit(lambda: leave_mark(f"hook of {name}"))
+def add(*, name: str, parent: int | None = None, declines: bool = False, hangs: bool = False) -> int:
+    [[key]] = run("INSERT INTO errand (name, parent) VALUES (%s, %s) RETURNING id", name, parent)
+    transaction.on_commit(lambda: mark_when_released(name) if hangs else leave_mark(f"hook of {name}"))
     if declines:
         raise Declined(name)
     return key
 
 
+def loop():
+    while True:
+        pass
+
+
+def loop_and_catch():
+    while True:
+        with contextlib.suppress(BaseException):
+            loop()
+
+
+def raise_another():
+    try:
+        loop()
+    finally:
+        raise ValueError("instead of the interruption")
+
+
+def abort():
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    os.abort()
+
+
+def fork():
+    if pid := os.fork():
+        os.waitpid(pid, 0)
+
+
+def wait_for_thread():
+    with ThreadPoolExecutor(1) as pool:  # the end of this block waits again
+        pool.submit(time.sleep, 3600).result()
+
+
+def terminate_child():
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=[3600])
+    child.start()
+    while child.is_alive():
+        child.terminate()
+        child.join(0.02)
+
+
+def keep_generator():
+    """The next call of this ends the atomic() block of the last one."""
+
+    def rows():
+        with transaction.atomic():
+            yield 1
+
+    kept[:] = [rows()]
+    next(kept[0])
+
+
+kept = []
+ENDLESS_QUERY = "WITH RECURSIVE up (n) AS (SELECT 1 UNION ALL SELECT 1 FROM up) SELECT count(*) FROM up"
+WAYS = {
+    "loop": loop,
+    "sleep": lambda: time.sleep(3600),
+    "query": lambda: run(ENDLESS_QUERY),
+    "catch": loop_and_catch,
+    "raise another": raise_another,
+    "exit": lambda: os._exit(0),
+    "kill": lambda: os.kill(os.getpid(), signal.SIGKILL),
+    "abort": abort,
+    "memory": lambda: bytearray(1 << 60),
+    "fork": fork,
+    "thread": wait_for_thread,
+    "terminate": terminate_child,
+    "generator": keep_generator,
+    "alarm": lambda: signal.alarm(1),
+}
+
+
+@command(time_limit=0.5)
+def misbehave(way: str) -> None:
+    add(name=way)
+    WAYS[way]()
+
+
+@command(time_limit=120)
+def wait_for(name: str) -> int:
+    """Runs until a test creates a file on the leader. Returns the worker's process ID."""
+    add(name=name)
+    leave_mark(f"start of {name}")
+    while not path_of(f"release {name}").exists():
+        time.sleep(0.02)
+    return os.getpid()
+
+
 @command
-def run_sql(ctx, *, sql: str) -> list | None:
+def run_sql(*, sql: str) -> list | None:
     return run(sql)
 
 
 @command
-def number(ctx) -> int:
-    return sequences.allocate(ctx, "invoice")
+def number() -> int:
+    return sequences.next_number("invoice")

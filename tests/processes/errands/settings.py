@@ -1,6 +1,9 @@
-"""Settings of the hosts of test_postgresql_commands.py."""
+"""Settings of the hosts of the tests of commands. With TEST_POSTGRESQL, they use that server."""
+
+import os
 
 from raftlog.testing.node_settings import *  # noqa: F403
-from tests.processes.orm_postgresql_settings import DATABASES  # noqa: F401
 
 INSTALLED_APPS = ["raftlog", "raftlog.contrib.locks", "raftlog.contrib.sequences", "tests.processes.errands"]
+if "TEST_POSTGRESQL" in os.environ:
+    from tests.processes.orm_postgresql_settings import DATABASES  # noqa: F401

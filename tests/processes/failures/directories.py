@@ -7,9 +7,7 @@ import sqlite3
 from contextlib import closing
 
 from tests.processes.failures.operator import TIMEOUT
-from tests.processes.failures.processes import SHELL
 from tests.processes.failures.provoked import provokes
-from tests.processes.frail import LOADED
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
 
 
@@ -137,14 +135,6 @@ def database_is_exchanged(operator):
 @provokes("Another program has modified the database")
 def database_is_edited(operator):
     edit(operator.cluster["c"], "UPDATE bench_row SET value = 'by hand' WHERE value = 'row 0'")
-    yield "a"
-
-
-@provokes("A command behaves differently on one host")
-def command_differs(operator):
-    operator.cluster["c"].database.with_name(LOADED).touch()
-    propose = "from tests.processes.frail.commands import throw_dice; throw_dice.propose()"
-    operator.cluster["a"].manage(*SHELL, propose)
     yield "a"
 
 

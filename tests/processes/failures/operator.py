@@ -117,9 +117,7 @@ class Operator:
         session = ClientSession(node.client())
         session.open(TIMEOUT)
         value = f"row {len(self.written)}"
-        outcome = session.submit(codec.encode_command("bench.write_row", 1, {"value": value}), TIMEOUT).wait(
-            TIMEOUT + 1
-        )
+        outcome = session.submit(codec.encode_command("bench.write_row", {"value": value}), TIMEOUT).wait(TIMEOUT + 1)
         assert outcome.status == APPLIED
         self.written.append(value)
 

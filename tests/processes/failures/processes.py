@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 from tests.processes.failures.operator import TIMEOUT
 from tests.processes.failures.provoked import provokes
-from tests.processes.frail import NEWER_CODE
 from tests.processes.recipes import change_settings
 
 SHELL = ("shell", "-v", "0", "-c")
@@ -82,27 +81,6 @@ def secrets_differ(operator):
     operator.wait_until_up(node)
     yield "c"
     change_settings(node, SECRET_KEYS=right)
-
-
-@provokes("A host's code lacks a command that others propose")
-def older_code(operator):
-    node = operator.cluster["c"]
-    del node.environment[NEWER_CODE]
-    restart(operator, node)
-    yield "a"
-    node.environment[NEWER_CODE] = "1"
-
-
-@provokes("A host was downgraded to code that lacks a command in the log")
-def code_downgraded(operator):
-    node = operator.cluster["c"]
-    node.kill()
-    del node.environment[NEWER_CODE]
-    propose = "from tests.processes.frail.commands import newer; newer.propose(name='newer')"
-    operator.cluster["a"].manage(*SHELL, propose)
-    node.start()
-    yield "c"
-    node.environment[NEWER_CODE] = "1"
 
 
 @provokes("A process was stopped while it held the host's write lock")

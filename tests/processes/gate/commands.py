@@ -4,6 +4,6 @@ from raftlog import command
 
 
 @command
-def add_row(ctx, *, name: str) -> None:
+def add_row(*, name: str) -> None:
     with connection.cursor() as cursor:
         cursor.execute("INSERT INTO gated (name) VALUES (%s)", [name])

@@ -103,7 +103,7 @@ def test_transactions_that_are_held_back_for_too_long_are_refused(raft, proposal
     theirs = Proposals(other, LockTable(), lambda now: 0, max_waiting=5)
     other.follow("b", 2)
     theirs.submit([([payload(OTHERS, 1), payload(OTHERS, 2)], 9.0, print)], 0.0)
-    message = theirs.take_forward("b")
+    message = theirs.take_forward("b", 0.0)
     [(_, [outcome])] = theirs.forward_answered(replace(answer, request_id=message.request_id), 0.1)
     assert outcome.key == payload(OTHERS, 2)[KEY]
     assert len(theirs) == 1  # the leader has appended the other proposal
@@ -152,7 +152,7 @@ class Behind:
 
     def __init__(self, raft):
         raft.follow("a", 2)
-        raft.commit_index, raft.log, raft.recovery_id, raft.incarnation = 0, None, 0, ""
+        raft.commit_index, raft.recovery_id, raft.incarnation = 0, 0, ""
         self.raft, self.locks = raft, Claims(raft)
         self.locks.claim(replace(claim(MINE, timeout=5.0), leader_timeout=10.0), print, bool, 0.0)
 

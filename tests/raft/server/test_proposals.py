@@ -1,14 +1,17 @@
 """The way of a proposal to the leader, and the answer to each waiting caller."""
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
 from raftlog.exceptions import LeaderBusy, NodeUnavailable, NotLeader, Overloaded
 from raftlog.raft.consensus.configuration import Configuration, Server
-from raftlog.raft.consensus.entries import COMMAND, KEY, EntryId, client_payload
+from raftlog.raft.consensus.entries import COMMAND, KEY, TRANSACTION, EntryId, client_payload
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import LockTable
+from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
 
@@ -26,6 +29,7 @@ class FakeRaft:
         self.role, self.leader_id, self.current_term = Role.FOLLOWER, "", 1
         self.configuration = Configuration("", {n: Server("") for n in "abc"}, ("a", "b", "c"))
         self.appended, self.error = [], None
+        self.log = SimpleNamespace(last_index=0)
 
     def propose(self, payloads, log_time, now):
         if self.error:
@@ -33,7 +37,11 @@ class FakeRaft:
         if self.role is not Role.LEADER:
             raise NotLeader(self.leader_id)
         self.appended.extend(payloads)
+        self.log.last_index = len(self.appended)
         return EntryId(len(self.appended), self.current_term)
+
+    def must_accept_proposals(self, now):
+        self.propose([], 0, now)
 
     def expect_commit(self, peer, index):
         self.expected = (peer, index)
@@ -85,18 +93,18 @@ def test_the_entry_of_another_caller_answers_no_caller_here(proposals, raft):
 def test_a_follower_forwards_proposals_only_to_its_leader(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1), payload(2)], 10.0, done)], 0.0)
-    assert proposals.take_forward("c") is None
-    message = proposals.take_forward("a")
+    assert proposals.take_forward("c", 0.0) is None
+    message = proposals.take_forward("a", 0.0)
     assert message.payloads == [payload(1), payload(2)]
     assert (message.sender, message.recipient) == ("b", "a")
-    assert proposals.take_forward("a") is None
+    assert proposals.take_forward("a", 0.0) is None
 
 
 def test_without_a_leader_proposals_wait_and_go_to_the_next_one(proposals, raft):
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
     raft.follow("c", 2)
     proposals.leadership_changed(now=0.1)
-    assert proposals.take_forward("c").payloads == [payload(1)]
+    assert proposals.take_forward("c", 0.0).payloads == [payload(1)]
 
 
 def test_a_change_of_leader_places_everything_again(proposals, raft):
@@ -105,25 +113,25 @@ def test_a_change_of_leader_places_everything_again(proposals, raft):
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
     raft.follow("c", 2)
     proposals.leadership_changed(now=0.1)
-    assert proposals.take_forward("c").payloads == [payload(1)]
+    assert proposals.take_forward("c", 0.0).payloads == [payload(1)]
 
 
 def test_the_same_leader_in_the_same_term_gets_nothing_twice(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
-    message = proposals.take_forward("a")
+    message = proposals.take_forward("a", 0.0)
     proposals.forward_answered(ForwardResponse(2, "a", "b", message.request_id, 7, "a", ""), 0.05)
     proposals.leadership_changed(now=0.1)
-    assert proposals.take_forward("a") is None
+    assert proposals.take_forward("a", 0.0) is None
 
 
 def test_forwarded_proposals_are_placed_again_after_a_lost_connection(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
-    proposals.take_forward("a")
+    proposals.take_forward("a", 0.0)
     proposals.peer_lost("a", now=0.1)
     assert proposals.expire(now=0.1 + RETRY_INTERVAL) == []
-    assert proposals.take_forward("a").payloads == [payload(1)]
+    assert proposals.take_forward("a", 0.0).payloads == [payload(1)]
 
 
 def refuse(proposals, message, reason, now=0.1, text=""):
@@ -134,14 +142,14 @@ def refuse(proposals, message, reason, now=0.1, text=""):
 def test_a_refusal_that_says_nothing_was_appended_leaves_no_doubt(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 1.0, done)], 0.0)
-    assert refuse(proposals, proposals.take_forward("a"), "not_leader") == []
+    assert refuse(proposals, proposals.take_forward("a", 0.0), "not_leader") == []
     assert ended(proposals.expire(now=1.0)) == [(payload(1)[KEY], NOT_PROPOSED)]
 
 
 def test_callers_hear_at_once_that_the_leader_is_overloaded(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
-    [(_, [outcome])] = refuse(proposals, proposals.take_forward("a"), "overloaded")
+    [(_, [outcome])] = refuse(proposals, proposals.take_forward("a", 0.0), "overloaded")
     assert outcome.status == NOT_PROPOSED
     assert msgspec.msgpack.decode(outcome.result)[0] == "Overloaded"
 
@@ -224,10 +232,10 @@ def test_callers_continue_waiting_for_a_leader_that_takes_nothing_for_a_moment(p
     assert answer.text == "b is the leader but accepts no proposals: its disk is full"
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
-    assert refuse(proposals, proposals.take_forward("a"), "leader_busy", text=answer.text) == []
+    assert refuse(proposals, proposals.take_forward("a", 0.0), "leader_busy", text=answer.text) == []
     raft.follow("c", 3)
     proposals.leadership_changed(now=0.2)
-    assert proposals.take_forward("c").payloads == [payload(1)]
+    assert proposals.take_forward("c", 0.0).payloads == [payload(1)]
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -239,7 +247,7 @@ def test_at_its_deadline_a_caller_learns_why_the_leader_took_nothing(proposals, 
     else:
         raft.follow("a", 2)
         proposals.submit([([payload(1)], 1.0, done)], 0.0)
-        refuse(proposals, proposals.take_forward("a"), "leader_busy", text="its disk is full")
+        refuse(proposals, proposals.take_forward("a", 0.0), "leader_busy", text="its disk is full")
     proposals.expire(now=RETRY_INTERVAL)
     [(_, [outcome])] = proposals.expire(now=1.0)
     assert outcome.status == NOT_PROPOSED
@@ -260,7 +268,7 @@ def test_a_proposal_waits_until_the_leader_is_connected_again(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
     proposals.leadership_changed(now=0.1)
-    assert proposals.take_forward("a").payloads == [payload(1)]
+    assert proposals.take_forward("a", 0.0).payloads == [payload(1)]
 
 
 def test_deadlines_of_answered_callers_are_forgotten(proposals, raft):
@@ -271,3 +279,39 @@ def test_deadlines_of_answered_callers_are_forgotten(proposals, raft):
     assert proposals.next_deadline == 2.0
     proposals.resolve([Outcome(payload(2)[KEY], APPLIED, 2, b"")])
     assert proposals.next_deadline == float("inf")
+
+
+# With a command worker
+
+
+@pytest.fixture
+def calls(proposals):
+    proposals.calls = CallQueue()
+    return proposals.calls
+
+
+def test_a_leader_queues_a_call_and_appends_only_entries(proposals, raft, calls):
+    raft.lead()
+    entry = client_payload(TRANSACTION, SESSION, 2, 0, b"x")
+    proposals.submit([([payload(1), entry], 10.0, done)], 0.0)
+    assert raft.appended == [entry]
+    assert [(call.payload, call.deadline) for call in calls.take(0.0)] == [(payload(1), 10.0)]
+
+
+def test_a_forwarded_call_keeps_the_time_that_it_has_left(proposals, raft, calls):
+    raft.follow("a", 2)
+    proposals.submit([([payload(1)], 10.0, done)], 0.0)
+    message = proposals.take_forward("a", 4.0)
+    raft.lead(term=2)
+    assert not proposals.propose_forwarded(message, 100.0).reason
+    assert [call.deadline for call in calls.take(100.0)] == [106.0]
+
+
+def test_a_call_that_a_leader_has_queued_is_never_reported_as_not_proposed(proposals, raft, calls):
+    raft.lead()
+    proposals.submit([([payload(1)], 1.0, done)], 0.0)
+    raft.follow("a", 2)
+    proposals.leadership_changed(now=0.1)
+    assert not calls
+    assert refuse(proposals, proposals.take_forward("a", 0.1), "overloaded") == []
+    assert ended(proposals.expire(now=1.0)) == [(payload(1)[KEY], UNKNOWN)]

@@ -335,5 +335,5 @@ def test_a_malformed_entry_is_refused_outside_the_monitor(origin, checker):
         state.check_entry = check_entry
         applied, refused = cluster.propose(nodes[origin], [good, bad])
         assert (applied.status, refused.status) == (APPLIED, NOT_PROPOSED)
-        assert msgspec.msgpack.decode(refused.result) == ["CommandNotSupported", "it contradicts itself"]
+        assert msgspec.msgpack.decode(refused.result) == ["NotProposed", "it contradicts itself"]
         assert client_entries(cluster.machines[nodes[origin]]) == [good]

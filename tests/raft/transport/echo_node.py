@@ -162,7 +162,6 @@ def serve(given: dict[str, Any], parent: Connection) -> None:
         [key.encode() for key in given.get("secret_keys", ["secret key of tests"])],
         cluster_id=lambda: given.get("cluster_id", ""),
         incarnation="incarnation-b",
-        commands={"buy": [1, 2]},
         vendor="sqlite",
     )
     inbound = Inbound(

@@ -56,11 +56,11 @@ def sides(a: Identity, b: Identity, **options: Any) -> tuple[ClientHandshake[Any
 
 
 def test_both_sides_learn_who_the_other_is_and_can_talk() -> None:
-    """Each side learns the other's node id, incarnation, cluster id, commands and vendor. Then both can send frames."""
-    a = identity("a", incarnation="i1", cluster_id=lambda: "id", commands={"buy": [1]}, vendor="sqlite", address="x")
+    """Each side learns the other's node id, incarnation, cluster id and vendor. Then both can send frames."""
+    a = identity("a", incarnation="i1", cluster_id=lambda: "id", vendor="sqlite", address="x")
     client, server = shake(*sides(a, identity("b", incarnation="i2", vendor="sqlite")))
     assert (server.remote.node_id, server.remote.incarnation, server.remote.cluster_id) == ("a", "i1", "id")
-    assert (server.remote.commands, server.remote.vendor, server.remote.address) == ({"buy": [1]}, "sqlite", "x")
+    assert (server.remote.vendor, server.remote.address) == ("sqlite", "x")
     assert (client.remote.node_id, client.remote.incarnation, client.remote.vendor) == ("b", "i2", "sqlite")
     for writer, reader in ((client.writer, server.reader), (server.writer, client.reader)):
         assert reader.messages(bytes(next(writer.frames([vote(1)])))) == [vote(1)]
@@ -74,13 +74,6 @@ def test_both_sides_learn_the_address_in_use_and_the_process_of_the_other() -> N
     )
     assert (client.remote.found_at, client.remote.run) == ("ws://h:1", "process 2")
     assert (server.remote.found_at, server.remote.run) == ("ws://h:1", "process 1")
-
-
-def test_a_node_may_have_thousands_of_commands() -> None:
-    """The commands' names are sent after the proof, so that the size limit of the handshake does not apply."""
-    commands = {f"a_command_with_a_long_name_{number}": [1, 2, 3] for number in range(5000)}
-    _, server = shake(*sides(identity("a", commands=commands), identity("b")))
-    assert server.remote.commands == commands
 
 
 @pytest.mark.parametrize(

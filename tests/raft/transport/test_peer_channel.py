@@ -30,7 +30,6 @@ def test_requests_are_answered_in_order(echo_node: EchoNode) -> None:
     channel = channel_to(echo_node.address(), answers, on_hello=remotes.append)
     channel.connect()
     assert [remote.incarnation for remote in remotes] == ["incarnation-b"]
-    assert remotes[0].commands == {"buy": [1, 2]}
     for term in range(100):
         channel.send([vote(term)])
     answers.wait(lambda: len(answers.messages) == 100)

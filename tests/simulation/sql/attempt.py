@@ -64,6 +64,8 @@ class Attempt:
     # The idempotency key, and the encoded result that the caller got. b"" if there is none.
     key: str = ""
     told: bytes = b""
+    # The log time that a worker's calls have seen, if this is the transaction of a group.
+    log_time: int = 0
 
     def text(self) -> str:
         lines = [f"{self.who}, on entry {self.base}, {self.ending.value} {self.error}".rstrip()]

@@ -161,12 +161,12 @@ class SqlClient:
         used = self.workload.keys.allocate(self.keys_rng, name, arguments)
         if used is None:
             attempt = self.attempt = Attempt(self.label, command=name, arguments=arguments)
-            body = codec.encode_command(name, 1, arguments)
+            body = codec.encode_command(name, arguments)
         else:
             self.simulation.count("commands with a key")
             name, arguments = used.command, used.arguments
             attempt = self.attempt = Attempt(self.label, command=name, arguments=arguments, key=used.key)
-            body = codec.encode_command(name, 1, arguments, used.name.asking("command", name, arguments))
+            body = codec.encode_command(name, arguments, used.name.asking("command", name, arguments))
         attempt.began_at = self.simulation.moment()
         try:
             outcome = EntryProposal(body, self.process.timeout).propose()
@@ -184,6 +184,18 @@ class SqlClient:
         key, row = rng.choice(steps.NAMED_KEYS), rng.randrange(1, 4)
         one, other = rng.sample(steps.NAMES, 2)
         item = rng.choice(steps.NAMED_KEYS)
+        if self.workload.is_contended:  # calls whose results depend on each other, so that they meet in a group
+            key = steps.NAMED_KEYS[0]
+            return rng.choice(
+                (
+                    ("bump", {"row": 1, "token": f"{self.label}.{self.number} "}),
+                    ("pay", {"row": 1}),
+                    ("add_account", {"key": key, "name": None}),
+                    ("close_account", {"key": key}),
+                    ("add_item", {"key": item, "account": key}),
+                    ("move_item", {"key": item, "account": rng.choice((None, key))}),
+                )
+            )
         return rng.choice(
             (
                 ("bump", {"row": row, "token": f"{self.label}.{self.number} "}),
@@ -196,6 +208,8 @@ class SqlClient:
                 ("add_item", {"key": item, "account": key}),
                 ("move_item", {"key": item, "account": rng.choice((None, key))}),
                 ("rename", {"before": one, "after": other}),
+                ("pay", {"row": 1}),
+                ("pay", {"row": 1}),
                 ("refuse", {"row": row}),
             )
         )

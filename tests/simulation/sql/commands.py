@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.commands.context import CommandContext
 from raftlog.commands.decorator import Command
 from raftlog.commands.registry import Registry
 
 
-class Database:
-    """The connection of the command that runs now. Its caller sets it."""
+class Database(threading.local):
+    """The connection of the command that runs in this thread. Its caller sets both fields."""
 
     execute: Callable[..., list[Any]]
+    notify: Callable[[], None]  # adds an on_commit() hook
 
 
 database: Final = Database()
@@ -23,51 +24,61 @@ class Refusal(Exception):
     """Declared by the command that raises it."""
 
 
-def bump(ctx: CommandContext, *, row: int, token: str) -> int:
+def bump(*, row: int, token: str) -> int:
     rows = database.execute("UPDATE counter SET n = n + 1, chain = chain || %s WHERE id = %s RETURNING n", token, row)
+    database.notify()
     return int(rows[0][0]) if rows else -1
 
 
-def open_account(ctx: CommandContext, *, name: str) -> int:
+def open_account(*, name: str) -> int:
     """The key is the counter's next."""
-    rows = database.execute("INSERT INTO account (name, n) VALUES (%s, %s) RETURNING id", name, ctx.random.randrange(9))
+    rows = database.execute("INSERT INTO account (name, n) VALUES (%s, %s) RETURNING id", name, len(name))
     return int(rows[0][0])
 
 
-def add_ticket(ctx: CommandContext, *, token: str) -> int:
+def add_ticket(*, token: str) -> int:
     return int(database.execute("INSERT INTO ticket (v) VALUES (%s) RETURNING id", token)[0][0])
 
 
-def add_account(ctx: CommandContext, *, key: int, name: str | None) -> None:
+def add_account(*, key: int, name: str | None) -> None:
     database.execute("INSERT INTO account (id, name, n) VALUES (%s, %s, 0)", key, name)
 
 
-def close_account(ctx: CommandContext, *, key: int) -> None:
+def close_account(*, key: int) -> None:
     """Items may refer to it: the deferred reference dangles."""
     database.execute("DELETE FROM account WHERE id = %s", key)
 
 
-def add_item(ctx: CommandContext, *, key: int, account: int) -> None:
+def add_item(*, key: int, account: int) -> None:
     """The account may be missing: the deferred reference dangles."""
-    database.execute("INSERT INTO item (id, account_id, v) VALUES (%s, %s, %s)", key, account, str(ctx.index))
+    database.execute("INSERT INTO item (id, account_id, v) VALUES (%s, %s, %s)", key, account, f"of {account}")
 
 
-def move_item(ctx: CommandContext, *, key: int, account: int | None) -> None:
+def move_item(*, key: int, account: int | None) -> None:
     database.execute("UPDATE item SET account_id = %s WHERE id = %s", account, key)
 
 
-def rename(ctx: CommandContext, *, before: str, after: str) -> None:
+def rename(*, before: str, after: str) -> None:
     database.execute("UPDATE account SET name = %s WHERE name = %s", after, before)
 
 
-def refuse(ctx: CommandContext, *, row: int) -> None:
+def refuse(*, row: int) -> None:
     database.execute("UPDATE counter SET n = n - 100 WHERE id = %s", row)
+    database.notify()
     raise Refusal("as always")
+
+
+def pay(*, row: int) -> None:
+    """Whether it fails depends on the rows of earlier calls."""
+    if database.execute("SELECT 1 FROM counter WHERE id = %s AND n & 1", row):
+        raise Refusal("the counter is odd")
+    database.execute("UPDATE counter SET n = n + 1 WHERE id = %s", row)
 
 
 def make_registry() -> Registry:
     registry = Registry()
-    for function in (bump, open_account, add_ticket, add_account, close_account, add_item, move_item, rename, refuse):
+    of_accounts = (open_account, add_account, close_account, add_item, move_item, rename)
+    for function in (bump, pay, refuse, add_ticket, *of_accounts):
         registry.add(Command(function, name=function.__name__, raises=[Refusal]))
     return registry
 

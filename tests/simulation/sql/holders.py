@@ -1,6 +1,6 @@
 """Checks that the cluster's write lock has one holder (rule: cluster's write lock).
 
-A *foreign* entry is a transaction, schema change or command other than the holder's own.
+A *foreign* entry is a transaction or schema change other than the holder's own.
 
 1. Whenever a node answers HELD, a leader has confirmed the claim in its answer to a report that is less than
    BELIEVED_FOR seconds old. When that leader received the report, its log had no foreign entry after the grant. A
@@ -26,7 +26,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
-from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import KEY, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.coordinator.coordinator import Coordinator
 from raftlog.raft.coordinator.messages import (
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 BELIEVED_FOR: Final = 1.5  # seconds of the holder's clock
 SILENCE: Final = 1.0  # likewise
-WRITES: Final = (COMMAND, TRANSACTION, SCHEMA)
+WRITES: Final = (TRANSACTION, SCHEMA)
 
 
 @dataclass(slots=True)

@@ -105,32 +105,6 @@ def _applied_index_apart() -> list[Patch]:
     ]
 
 
-@mutation("key-recorded-apart", "a command's idempotency key is recorded in a transaction of its own", workload="sql")
-def _key_recorded_apart() -> list[Patch]:
-    configure_django()
-    from django.db import transaction
-
-    from raftlog.commands import idempotency
-
-    pending: list[tuple[Any, ...]] = []
-
-    def transact(self: Any, database: Any, *arguments: Any) -> Any:
-        pending.clear()
-        done = original(self, database, *arguments)
-        for each in pending:
-            with transaction.atomic(using=self.alias):
-                record(*each)
-        return done
-
-    from raftlog.apply import state_machine
-
-    original, record = state_machine.DatabaseStateMachine._transact, idempotency.record_command
-    return [
-        (state_machine.DatabaseStateMachine, "_transact", transact),
-        (idempotency, "record_command", lambda *arguments: pending.append(arguments)),
-    ]
-
-
 @mutation(
     "key-not-looked-up", "a transaction with an idempotency key does not check whether it was used", workload="sql"
 )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from typing import Any
 
-from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.raft.coordinator import claims, lock_table, reads
 from raftlog.raft.coordinator.coordinator import Coordinator
 from raftlog.raft.coordinator.keys import Sequences
@@ -69,11 +68,6 @@ def _lapsed_lock_resumed() -> list[Patch]:
 
     original = lock_table.LockTable.update
     return [(lock_table.LockTable, "update", report)]
-
-
-@mutation("commands-pass-the-lock", "the leader holds back only transactions for a lock's holder", workload="sql")
-def _commands_pass_the_lock() -> list[Patch]:
-    return [(lock_table, "CHANGE_ROWS", {TRANSACTION, SCHEMA})]
 
 
 @mutation("lock-has-time-limit", "the leader does not extend the lease of a holder that reports", workload="sql")

@@ -8,16 +8,15 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from django.db import connections
 from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.apply.batch import entries as entries_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
-from raftlog.commands.runner import Runner
 from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.ports import Outcome
-from tests.simulation.sql import commands
+from tests.simulation.sql.command_worker import CommandWorker, WatchedQueue
 
 if TYPE_CHECKING:
     from tests.simulation.sql.host import Host
@@ -36,7 +35,8 @@ class FailFastStateMachine(DatabaseStateMachine):
 class SqlMachine:
     """Implements Machine (simulation/workload.py)."""
 
-    def __init__(self, workload: SqlWorkload, host: Host, rng: random.Random) -> None:
+    def __init__(self, workload: SqlWorkload, host: Host, worker: CommandWorker, rng: random.Random) -> None:
+        self.worker = worker
         self.on_entry: Callable[[int, int, bytes], None] = lambda index, term, payload: None
         self._workload = workload
         self._host = host
@@ -56,14 +56,13 @@ class SqlMachine:
         return self._host.write_lock.when_free(action)
 
     def start(self) -> None:
-        self._inner = FailFastStateMachine(self._host.alias, Runner(commands.REGISTRY))
+        self._inner = FailFastStateMachine(self._host.alias)
 
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         assert self._inner is not None
         for entry in entries_of(batch):
             self.on_entry(entry.index, entry.term, entry.payload)
             self._workload.entries[entry.index] = entry
-        commands.database.execute = executor(self._host.alias)
         outcomes = self._inner.apply(batch)
         self._workload.applied(batch, outcomes)
         self._applied_batches += 1
@@ -71,6 +70,12 @@ class SqlMachine:
             self._host.checkpoint()
         self._compare()
         return outcomes
+
+    def new_call_queue(self) -> CallQueue:
+        return WatchedQueue(self.worker.node)
+
+    def dispatch_calls(self) -> None:
+        self.worker.dispatch()
 
     def _compare(self) -> None:
         index, name = self.last_applied, self._host.alias
@@ -90,15 +95,6 @@ class SqlMachine:
     def lose_power(self, rng: random.Random) -> None:
         self.kill()
         self._host.lose_power(rng)
-
-
-def executor(alias: str) -> Callable[..., list[Any]]:
-    def execute(sql: str, *parameters: Any) -> list[Any]:
-        with connections[alias].cursor() as cursor:
-            cursor.execute(sql, parameters)
-            return cursor.fetchall() if cursor.description else []
-
-    return execute
 
 
 def contents(connection: sqlite3.Connection) -> dict[str, Any]:

@@ -37,7 +37,7 @@ LONG_PAUSES: Final = (
     1.0,
     4.0,
 )  # seconds: beyond the host's hold limit, or the lease of a lock
-INSERT_KEY: Final = "INSERT INTO raftlog_idempotencykey VALUES (%s, %s, %s, %s, %s, %s, %s)"
+INSERT_KEY: Final = "INSERT INTO raftlog_idempotencykey VALUES (%s, %s, %s, %s, %s, %s)"
 
 
 class Ticket(models.Model):
@@ -134,7 +134,7 @@ class Program:
                     self.pause(0.2)
                 request.result = attempt.who
                 self._note_base()
-                row = [row_id("", used.key), "", used.key, request._keyed.digest, 0, request._log_time]
+                row = [row_id("", used.key), "", used.key, request._keyed.digest, request._log_time]
                 insert = Call(INSERT_KEY, (*row, codec.encode(attempt.who)), ("count", 1))
                 attempt.calls.append(insert)
         attempt.told = codec.encode(request.result)

@@ -17,20 +17,28 @@ from django.db import connections
 from raftlog.apply.batch import Entry
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.table_schema import is_replicated
+from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord, decode_write_set
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
-from raftlog.commands.context import CommandContext
 from raftlog.commands.idempotency import row_id
 from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.commands.runner import Runner
-from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, KEY, OPEN_SESSION, TRANSACTION, EntryBatch, Run
+from raftlog.raft.consensus.entries import (
+    CLIENT_KINDS,
+    HEADER_BYTES,
+    KEY,
+    OPEN_SESSION,
+    TRANSACTION,
+    EntryBatch,
+    Run,
+)
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
 from tests.simulation.sql.attempt import Attempt, Call, Ending
+from tests.simulation.sql.command_worker import CRASHED
 from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.host import declare, forget
 from tests.simulation.sql.key_order import KeyOrder
-from tests.simulation.sql.machine import FailFastStateMachine, contents, describe_outcome, difference, executor, rows_of
+from tests.simulation.sql.machine import FailFastStateMachine, contents, describe_outcome, difference, rows_of
 from tests.simulation.sql.program import INSERT_KEY
 from tests.simulation.sql.write_lock import HostWriteLock
 
@@ -52,11 +60,10 @@ def _apply_one_by_one(workload: SqlWorkload, log: list[Entry], end: dict[str, An
     write_locks[ALIAS] = HostWriteLock(workload.simulation.after)
     declare(ALIAS, ":memory:")
     try:
-        machine = FailFastStateMachine(ALIAS, Runner(commands.REGISTRY))
-        commands.database.execute = executor(ALIAS)
+        machine = FailFastStateMachine(ALIAS)
         for entry in log:
             batch = EntryBatch(entry.index, [Run(1, entry.term, entry.log_time)], [entry.payload])
-            for outcome in machine.apply(batch):
+            for outcome in machine.apply(batch)[:1]:
                 if outcome != workload.outcomes[entry.index]:
                     text = f"entry {entry.index} alone: {describe_outcome(outcome)}; in the cluster: "
                     text += describe_outcome(workload.outcomes[entry.index])
@@ -77,6 +84,8 @@ class _Check:
         # Indices of entries that changed something.
         self.effective: set[int] = set()
         self.applied: dict[bytes, int] = {}  # the key of a payload -> its entry
+        self.with_effect: set[bytes] = set()  # the keys of transactions and calls
+        self.results: dict[bytes, CallRecord] = {}  # of calls, by key
         self.key_order = KeyOrder()
         self.based_on: dict[int, list[Attempt]] = {}  # entry -> the attempts that saw the state after it
         for attempt in workload.attempts:
@@ -97,6 +106,7 @@ class _Check:
             if not attempt.key:
                 self.check_ending(attempt)
         self.check_keys()
+        self.check_hooks()
         self.key_order.check()
         self.compare(end)
         self.connection.close()
@@ -107,22 +117,27 @@ class _Check:
         if outcome.index != entry.index:
             return  # a repeated or refused entry
         key = entry.payload[KEY]
-        if self.applied.setdefault(key, entry.index) != entry.index:
-            raise Violation("exactly once", f"entries {self.applied[key]} and {entry.index} are one, and both ran")
+        self.note_applied(key, entry)
         attempt = self.workload.proposed[key]
-        if entry.payload[0] == COMMAND:
-            self.command(entry, outcome, attempt)
-            return
         apply_result = decode_apply_result(outcome.result)
         if apply_result.kind is not ApplyStatus.APPLIED:
+            self.workload.simulation.counters["groups stale"] += apply_result.kind is ApplyStatus.STALE_GROUP
             self.check_refusal(entry.index, apply_result, attempt)
             return
         self.effective.add(entry.index)
+        self.with_effect.add(key)
         self.workload.simulation.counters["fast inserts"] += bool(apply_result.first_key)
         is_marked = self.workload.simulation.profile.has_leases and entry.payload[0] == TRANSACTION
         before = _replicated(contents(self.connection)) if is_marked else {}
-        self.rerun(attempt, f"entry {entry.index}", keep=True)
+        if (group := decode_write_set(entry.payload[HEADER_BYTES:]).group) is not None:
+            self.rerun_group(entry, group, attempt.log_time)
+        else:
+            self.rerun(attempt, f"entry {entry.index}", keep=True)
         self.check_marks(entry, attempt, before)
+
+    def note_applied(self, key: bytes, entry: Entry) -> None:
+        if self.applied.setdefault(key, entry.index) != entry.index:
+            raise Violation("exactly once", f"entries {self.applied[key]} and {entry.index} are one, and both ran")
 
     def check_marks(self, entry: Entry, attempt: Attempt, before: dict[str, Any]) -> None:
         """9. A query of a table that has changed since `before` must wait for this entry, even on a holder."""
@@ -194,13 +209,37 @@ class _Check:
 
     # Commands
 
-    def command(self, entry: Entry, outcome: Outcome, attempt: Attempt) -> None:
-        command = commands.REGISTRY.get(attempt.command, 1)
+    def rerun_group(self, entry: Entry, group: CallGroup, log_time: int) -> None:
+        """12. Each call is run by itself, in a transaction of its own."""
+        counters = self.workload.simulation.counters
+        if group.term != entry.term:
+            text = f"entry {entry.index} of term {entry.term} has calls that saw term {group.term}"
+            raise Violation("a call ends in its term", text)
+        counters["groups of several calls"] += len(group.calls) > 1
+        for call in group.calls:
+            counters["calls skipped"] += call.status == SKIPPED
+            if call.status == SKIPPED:
+                continue
+            self.note_applied(key := call.header[KEY], entry)
+            self.results[key] = call
+            attempt = self.workload.proposed[key]
+            if call.result != CRASHED and not self.is_repeat(call, attempt) and self.rerun_call(entry, call, attempt):
+                self.with_effect.add(key)
+                if attempt.key:
+                    self.connection.execute(INSERT_KEY.replace("%s", "?"), key_row(attempt, log_time, call.result))
+
+    def is_repeat(self, call: CallRecord, attempt: Attempt) -> bool:
+        """Whether the call has got the result that is recorded under its idempotency key."""
+        query = "SELECT 1 FROM raftlog_idempotencykey WHERE key = ? AND result = ?"
+        return bool(attempt.key and self.connection.execute(query, (attempt.key, call.result)).fetchall())
+
+    def rerun_call(self, entry: Entry, call: CallRecord, attempt: Attempt) -> bool:
+        """Returns whether the call has succeeded."""
+        command = commands.REGISTRY.get(attempt.command)
         assert command is not None
-        context = CommandContext(index=entry.index, term=entry.term, log_time=entry.log_time, command=attempt.command)
-        has_succeeded = outcome.status == APPLIED
-        result: Any = msgspec.msgpack.decode(outcome.result) if has_succeeded else None
-        commands.database.execute = self.plain_executor()
+        has_succeeded = call.status == APPLIED
+        result: Any = msgspec.msgpack.decode(call.result)
+        commands.database.execute, commands.database.notify = self.plain_executor(), lambda: None
         self.connection.execute("BEGIN")
         if attempt.command == "open_account" and has_succeeded:
             # Plain SQLite's counter also counts the upserts that added no row.
@@ -211,7 +250,7 @@ class _Check:
         error = ""
         answer = None
         try:
-            answer = command.function(context, **attempt.arguments)
+            answer = command.function(**attempt.arguments)
             error = self.commit()
         except (sqlite3.IntegrityError, commands.Refusal) as refusal:
             error = str(refusal)
@@ -220,10 +259,7 @@ class _Check:
         if bool(error) == has_succeeded or (answer != result and has_succeeded):
             text = f"entry {entry.index} gives {answer} {error!r}, in the cluster {result}:\n{attempt.text()}"
             raise Violation("serializable", text)
-        if has_succeeded:
-            self.effective.add(entry.index)
-            if attempt.key:
-                self.connection.execute(INSERT_KEY.replace("%s", "?"), key_row(attempt, entry, outcome))
+        return has_succeeded
 
     def plain_executor(self) -> Callable[..., list[Any]]:
         def execute(sql: str, *parameters: Any) -> list[Any]:
@@ -236,6 +272,8 @@ class _Check:
     def check_ending(self, attempt: Attempt) -> None:
         """6. An acknowledged entry is in the log exactly once. A refused one had no effect."""
         had_effect = [self.had_effect(key) for key in attempt.entries]
+        if attempt.told and attempt.command and attempt.told != self.results[attempt.entries[-1]].result:
+            raise Violation("acknowledged exactly once", f"the log has another result:\n{attempt.text()}")
         least, most = {Ending.APPLIED: (1, 1), Ending.UNKNOWN: (0, 1), Ending.OPEN: (0, 1)}.get(attempt.ending, (0, 0))
         if attempt.alone and attempt.ending is Ending.APPLIED and had_effect[-1] is False:
             least, most = 0, 0  # after a conflict, the repeated statement found nothing to change
@@ -261,8 +299,13 @@ class _Check:
 
     def had_effect(self, key: bytes) -> bool | None:
         """Whether the entry with this key changed anything, or None if it is not in the log."""
-        index = self.applied.get(key)
-        return None if index is None else index in self.effective
+        return key in self.with_effect if key in self.applied else None
+
+    def check_hooks(self) -> None:
+        for key, runs in self.workload.hooks.runs.items():
+            if runs > 1 or not self.had_effect(key):
+                text = f"the hook has run {runs} times:\n{self.workload.proposed[key].text()}"
+                raise Violation("a hook runs once, after the commit", text)
 
     def compare(self, end: dict[str, Any]) -> None:
         """3. Nothing is lost, and nothing else is there."""
@@ -271,10 +314,10 @@ class _Check:
             raise Violation("no update lost", f"plain SQLite against the cluster: {difference(mine, theirs)}")
 
 
-def key_row(attempt: Attempt, entry: Entry, outcome: Outcome) -> tuple[Any, ...]:
+def key_row(attempt: Attempt, log_time: int, result: bytes) -> tuple[Any, ...]:
     """The stored outcome of a command under an idempotency key."""
     keyed = IdempotencyName("", attempt.key).asking("command", attempt.command, attempt.arguments)
-    return row_id("", attempt.key), "", attempt.key, keyed.digest, entry.index, entry.log_time, outcome.result
+    return row_id("", attempt.key), "", attempt.key, keyed.digest, log_time, result
 
 
 def _replicated(found: dict[str, Any]) -> dict[str, Any]:

@@ -10,10 +10,12 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
+from raftlog.commands.runner import Interrupted
+
 here = threading.local()
 
 
-class Died(BaseException):
+class Died(Interrupted):
     """The process of this thread has ended. Nothing catches it."""
 
 

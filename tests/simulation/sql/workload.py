@@ -15,8 +15,11 @@ These promises are checked, besides those of safety.py:
 9. No read is stale. Every query and every transaction sees each change that any host had applied when it began, which
    includes every acknowledged one. Each entry marks the tables whose rows it changes on plain SQLite.
 10. The write lock has one holder (holders.py).
+11. A call of a command sees a log time from after its arrival (command_worker.py).
+12. A call ends once, in the term that it has seen, with the result that it has by itself at that place in the log. Its
+    hook runs at most once, and only if the call had an effect.
 
-1, 2 and 8 to 10 are checked during the run, and the others at its end (serial.py).
+1, 2 and 8 to 11 are checked during the run, and the others at its end (serial.py).
 """
 
 from __future__ import annotations
@@ -26,13 +29,14 @@ import os
 import random
 import shutil
 import tempfile
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.backends.sqlite3.optimistic import hold_watch
+from raftlog.commands import group
 from raftlog.raft.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.checkers.history import History
@@ -40,6 +44,7 @@ from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt, Call, Ending
 from tests.simulation.sql.client import SqlClient
+from tests.simulation.sql.command_worker import CommandWorker, Hooks
 from tests.simulation.sql.holders import Holders
 from tests.simulation.sql.host import Host
 from tests.simulation.sql.keys import allocate_keys
@@ -54,6 +59,7 @@ if TYPE_CHECKING:
     from tests.simulation.workload import Client, Machine
 
 MEMORY = "/dev/shm"
+CONTENDED = 0.15  # the share of runs
 
 
 @dataclass(slots=True)
@@ -98,6 +104,10 @@ class SqlWorkload:
         self.simulation = simulation
         self.history = History()
         self.profile = draw_sql_profile(simulation.rng("sql"))
+        # Whether nearly all work is commands on the same few rows.
+        self.is_contended = simulation.rng("contended").random() < CONTENDED
+        if self.is_contended:
+            self.profile = replace(self.profile, clients_per_host=3, command_share=0.9)
         self.keys = allocate_keys(simulation.rng("idempotency keys"))
         self.attempts: list[Attempt] = []
         # The key of a payload -> its attempt
@@ -117,7 +127,9 @@ class SqlWorkload:
         # An entry -> the queries that had to see it, and ran by a lease on a host that lacked it
         self.queries_behind: dict[int, list[tuple[Call, Attempt]]] = {}
         self.holders = Holders(self)
+        self.hooks = Hooks()
         self._patches = contextlib.ExitStack()
+        self._patches.enter_context(patched(group, "hook_threads", self.hooks))
         for patch in (in_virtual_time(), patched(hold_watch, "watchdog", Watchdog()), self.holders.watching()):
             self._patches.enter_context(patch)
 
@@ -130,7 +142,10 @@ class SqlWorkload:
         host = Host(self, alias, self._directory / f"{number}.sqlite3")
         self._hosts.append(host)
         self._host_of[node.node_id] = host
-        machine = self._machines[node.node_id] = SqlMachine(self, host, self.simulation.rng(f"machine {number}"))
+        worker = CommandWorker(self, node, host, f"{node.node_id}-worker", self.simulation.rng(f"worker {number}"))
+        host.clients.append(worker)
+        machine = SqlMachine(self, host, worker, self.simulation.rng(f"machine {number}"))
+        self._machines[node.node_id] = machine
         return machine
 
     def clients(self) -> list[Client]:
@@ -141,7 +156,7 @@ class SqlWorkload:
                 name = f"{node.node_id}-{number}"
                 client = SqlClient(self, node, host, name, self.simulation.rng(f"application {name}"))
                 host.clients.append(client)
-                clients.append(client)
+            clients += host.clients
         return clients
 
     def is_set_up(self, host: Host) -> bool:
@@ -149,7 +164,7 @@ class SqlWorkload:
 
     def applied(self, batch: EntryBatch, outcomes: list[Outcome]) -> None:
         """Note the outcomes of a node's entries. Raises Violation if another node had another outcome."""
-        remaining = iter(outcomes)
+        remaining = (outcome for outcome in outcomes if not self.is_call(outcome.key))
         for index in range(batch.first_index, batch.last_index + 1):
             payload = self.entries[index].payload
             if payload[0] in CLIENT_KINDS:
@@ -163,6 +178,9 @@ class SqlWorkload:
                     raise Violation("apply results agree", text)
                 if outcome.status == APPLIED and payload[0] != OPEN_SESSION:
                     self._newest_change = max(self._newest_change, index)
+
+    def is_call(self, key: bytes) -> bool:
+        return key in self.proposed and bool(self.proposed[key].command)
 
     def newest_change(self) -> int:
         """The newest transaction or command that any host has applied."""

@@ -32,24 +32,22 @@ class Claim(models.Model):
 class Note(models.Model):
     """A note refers to a pair, which must exist. Django checks this at the commit. A node must do so earlier."""
 
-    index = models.BigIntegerField(primary_key=True)
     pair = models.ForeignKey(Pair, on_delete=models.CASCADE)
 
     def __str__(self) -> str:
-        return f"{self.index}: {self.pair_id}"
+        return f"{self.pk}: {self.pair_id}"
 
 
 class Entry(models.Model):
     """A line of the ledger. A command adds one each time it takes effect. A repeat gives a second line."""
 
     reference = models.CharField(max_length=80, db_index=True)
-    index = models.BigIntegerField()
 
     class Meta:
         verbose_name_plural = "entries"
 
     def __str__(self) -> str:
-        return f"{self.index}: {self.reference}"
+        return f"{self.pk}: {self.reference}"
 
 
 class Versioned(models.Model):
@@ -146,3 +144,14 @@ class Done(models.Model):
 
     def __str__(self) -> str:
         return f"{self.job}: {self.number}"
+
+
+class Improvised(models.Model):
+    """What a call of the workload random-commands has drawn. A repeat gives a second row."""
+
+    reference = models.CharField(max_length=80)
+    value = models.TextField()
+    created = models.DateTimeField(auto_now_add=True)
+
+    def __str__(self) -> str:
+        return f"{self.reference}: {self.value}"

@@ -34,7 +34,7 @@ class Command(BaseCommand):
 def answer(kind: str, reference: str, **write: Any) -> str:
     """Make the write. Look up an unknown outcome, and otherwise retry, which the reference makes safe.
 
-    A "payment" is a transaction of plain ORM code. A "transfer" is a command, which runs on every node. This waits for
+    A "payment" is a transaction of plain ORM code. A "transfer" is a command, which the leader runs. This waits for
     a node that is down for as long as the demo runs.
     """
     demo, note = os.getppid(), ""

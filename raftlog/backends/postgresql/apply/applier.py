@@ -34,8 +34,8 @@ from raftlog.apply.transactions.write_set import (
     Abort,
     Altered,
     Checksum,
-    CommandResult,
     Deletes,
+    EndOfCall,
     Fragment,
     Inserts,
     Notifications,
@@ -65,7 +65,6 @@ from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import make_tables, transaction_block
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.sql import rewriting
-from raftlog.raft.consensus.entries import KEY
 
 BEGIN_APPLY: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
 # During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
@@ -93,7 +92,6 @@ class TransactionApplier(BaseApplier):
         self.notified: set[tuple[str, str]] = set()  # the channel and payload of each notification in this transaction
         self.node_id = ""  # of the node that applies the log through this connection, if any
         self.has_rows = False  # whether this connection has already committed the entry's rows (InlineCommit)
-        self.command_result: CommandResult | None = None  # see TransactionPort.take_command_result()
         self.merged = MergedSteps(cursor, self.rows)  # it has steps only inside pipelined()
         # Whether the pipelined transaction must commit soon, because queries see the effects of one of its entries only
         # after the commit, or because a caller waits for that entry.
@@ -253,8 +251,7 @@ class TransactionEntry(BaseEntry):
         write_set = self.write_set
         origin = write_set.origin
         has_rows = origin is not None and self._admit(origin)
-        has_command_result = origin is not None and origin.command is not None
-        if has_command_result or not write_set.flags & NEEDS_ONLY_PRIMARY:
+        if not write_set.flags & NEEDS_ONLY_PRIMARY:
             self.applier.needs_commit = True
         # A database that already has the transaction's rows still has to send its notifications.
         if not has_rows or write_set.flags & HAS_NOTIFICATIONS:
@@ -278,10 +275,6 @@ class TransactionEntry(BaseEntry):
             raise Refused(ApplyStatus.OLD_EPOCH, "the primary has changed since the transaction began")
         if origin.gid in recent.aborted:
             raise Refused(ApplyStatus.ABORTED, "the transaction was rolled back, because its commit took too long")
-        if origin.command is not None:
-            sql = f"DELETE FROM {self.versions.schema_prefix}raftlog_commands WHERE key = %s"
-            if not self.cursor.execute(sql.encode(), [origin.command.header[KEY]]).rowcount:
-                raise Refused(ApplyStatus.DUPLICATE_COMMAND, "its command has run already")
         self.is_certified = True
         if self._is_primary(recent.primary):
             # Without a gid, it has only notified or used sequences, and its own connection commits it.
@@ -443,7 +436,6 @@ class TransactionEntry(BaseEntry):
         self.versions.end_entry(self.index)
         if (origin := self.write_set.origin) is None:
             return b"", []
-        self.applier.command_result = origin.command
         return encode_differences(origin.differences | self._altered), _decode_groups(origin.changes)
 
     def other_rows(self) -> Unexplained | None:
@@ -475,6 +467,7 @@ _STEPS: Final[dict[type, Callable[[TransactionEntry, Any], None]]] = {
     Replay: TransactionEntry._replay,
     Primary: TransactionEntry._change_primary,
     Abort: TransactionEntry._abort,
+    EndOfCall: lambda entry, step: None,  # the origin has described each call's changes
     Fragment: TransactionEntry._store_fragment,
     Checksum: TransactionEntry._complete_fingerprint,
     UpkeepStatement: TransactionEntry._queue_upkeep,

@@ -8,15 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Any
 
 import psycopg
 
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort
 from raftlog.apply.transactions.results import ApplyResult
-from raftlog.apply.transactions.write_set import CommandResult, Notifications, WriteSet, decode_write_set
-from raftlog.backends.postgresql.apply import queued_commands
+from raftlog.apply.transactions.write_set import Notifications, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.apply.batching_cursor import MetadataCursor
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
@@ -32,7 +30,6 @@ class ApplyPort(TransactionPort):
 
     _transaction: Transaction
     applier: TransactionApplier
-    queues_commands = True
 
     def __init__(self, transaction: Transaction) -> None:
         super().__init__(transaction)
@@ -133,14 +130,6 @@ class ApplyPort(TransactionPort):
     def close_gate(self) -> None:
         with self.applier.gate() as gate:
             gate.close()
-
-    def queue_command(self, cursor: Any, index: int, term: int, log_time: int, payload: bytes) -> None:
-        queued_commands.add(cursor, index, term, log_time, payload)
-
-    def take_command_result(self) -> CommandResult | None:
-        result = self.applier.command_result
-        self.applier.command_result = None
-        return result
 
     def was_changed_elsewhere(self) -> bool:
         """The capture triggers reject other programs' writes, but the database may have been replaced."""

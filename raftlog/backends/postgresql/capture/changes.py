@@ -26,6 +26,7 @@ from raftlog.apply.transactions.write_set import (
     INSERT,
     UPDATE,
     Captured,
+    EndOfCall,
     Notifications,
     Replay,
     SearchPath,
@@ -37,7 +38,7 @@ from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Sch
 from raftlog.exceptions.database import NotReplicable
 
 # What the write set needs besides rows. The server reports only a note's number, at its place among the rows.
-Note = Statement | Replay | Notifications
+Note = Statement | Replay | Notifications | EndOfCall
 START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # begins capture, without fixing the transaction's snapshot
 # All notifications are reported as the note with this number, with the channel in `before` and the payload in `after`.
 _NOTIFICATION: Final = 0
@@ -74,6 +75,7 @@ class Capture:
         self.has_changes = False
         # Whether any of that changes the database, as a notification does not.
         self.has_writes = False
+        self.has_notifications = False
         self._stack = ChangeStack()
         self._failure: BaseException | None = None  # why the stack is incomplete
         self._notes: dict[int, Note] = {_NOTIFICATION: Notifications([])}  # by number
@@ -98,6 +100,7 @@ class Capture:
         change = Change(top, kind, int(number), before, after, path)
         is_notification = change.kind == _NOTE and change.number == _NOTIFICATION
         self.has_writes |= not is_notification
+        self.has_notifications |= is_notification
         self._stack.unwind(previous_top)
         self._stack.push(change)
 
@@ -107,7 +110,7 @@ class Capture:
         return self._stack.size < FRAGMENT_BYTES // 8  # a character may take four bytes
 
     def note(self, what: Note) -> None:
-        """Note a statement among the captured rows."""
+        """Note a statement, or the end of a call, among the captured rows."""
         self._last_note += 1
         self._notes[self._last_note] = what
         self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())

@@ -16,7 +16,17 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.step_builder import StepBuilder
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.write_set import DELETE, INSERT, Deletes, Inserts, SearchPath, Step, Updates, row_hash
+from raftlog.apply.transactions.write_set import (
+    DELETE,
+    INSERT,
+    Deletes,
+    EndOfCall,
+    Inserts,
+    SearchPath,
+    Step,
+    Updates,
+    row_hash,
+)
 from raftlog.backends.postgresql.capture.row_text import Image
 
 OLD_ROW_BYTES: Final = 32 << 10  # of old images in one entry. Beyond this, reading them costs less than sending them
@@ -75,7 +85,8 @@ class NetStepBuilder(StepBuilder):
             return
         self._flush()
         super()._add_step(step)
-        self._path_of_steps = None  # a statement is applied under its own search path
+        if not isinstance(step, EndOfCall):
+            self._path_of_steps = None  # a statement is applied under its own search path
 
     def _add_row(self, operation: int, number: int, values: tuple[Any, ...]) -> None:
         if number in self._pending and self._pending[number].search_path != self._path_of_rows:

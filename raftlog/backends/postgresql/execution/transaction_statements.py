@@ -16,6 +16,7 @@ from raftlog.backends.postgresql.execution.call import Call
 from raftlog.backends.postgresql.transaction.aborting import ABORT
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
+from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.statements import StatementKind
 
@@ -33,7 +34,7 @@ def end(transaction: Transaction, call: Call) -> None:
     info = call.info
     if info.chains and transaction.in_autocommit:
         call.run_in(transaction.session)  # PostgreSQL reports that there is no transaction
-    transaction.check_may_end()
+    refuse_end_of_transaction()
 
     commits = info.kind is StatementKind.COMMIT and transaction.session.status is not TransactionStatus.INERROR
     modes = _modes_to_inherit(transaction, commits=commits) if info.chains else ""

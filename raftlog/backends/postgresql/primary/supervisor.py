@@ -54,7 +54,6 @@ class PrimarySupervisor(Component):
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check
         self.failing_epoch = 0  # the last epoch in which a survey found that a majority cannot commit (review.py)
-        self.on_change: Callable[[], None] = lambda: None
         self._settings = settings
         self._service = service
         self._state = service.state
@@ -185,10 +184,7 @@ class PrimarySupervisor(Component):
         sql = f"SELECT versions FROM {self._quoted_schema}.raftlog_appliedindex {CURRENT_ROW}"
         ((versions,),) = gate.connection.execute(sql.encode())
         recent = decode_recent(versions)
-        previous = self.primary
         self.primary = recent.primary
-        if recent.primary != previous:
-            self.on_change()
         return recent
 
     def _abort_abandoned(self, gate: Gate) -> None:

@@ -81,7 +81,6 @@ def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
         *rewriting.STATEMENTS,
         notifications.FUNCTION,
         _SQL["mispredicted_function"],
-        _SQL["commands_table"],
     )
     wanted = sha256("".join([*statements, _SQL["grants"]]).encode()).hexdigest()
     ((found, noted),) = cursor.execute(_SQL["functions_digest"]).fetchall()

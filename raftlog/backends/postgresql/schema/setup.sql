@@ -7,16 +7,6 @@ BEGIN
     RAISE EXCEPTION 'an entry may conflict, so raftlog applies this batch again, one statement at a time';
 END $$;
 
--- name: commands_table
--- See apply/queued_commands.py.
-CREATE TABLE IF NOT EXISTS raftlog_commands (
-    key bytea PRIMARY KEY,
-    entry_index bigint NOT NULL,
-    term bigint NOT NULL,
-    log_time bigint NOT NULL,
-    payload bytea NOT NULL
-);
-
 -- name: functions_digest
 -- A digest of the functions that exist, and the schema's comment.
 SELECT

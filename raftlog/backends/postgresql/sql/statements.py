@@ -83,7 +83,7 @@ _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
 _SUBSCRIPTION: Final = "a subscription would write to only one host; have a program write its rows through Django"
-_OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "commands", "fragments")}
+_OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "fragments")}
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 

@@ -67,7 +67,7 @@ _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND c
 _REJECTED_EVERYWHERE: Final = (
     ApplyStatus.OLD_EPOCH,
     ApplyStatus.ABORTED,
-    ApplyStatus.DUPLICATE_COMMAND,
+    ApplyStatus.STALE_GROUP,
     ApplyStatus.FRAGMENTS_EXPIRED,
 )
 
@@ -147,7 +147,7 @@ class Commit:
         if stored_code.may_have_deferred_triggers(current):
             with stored_code.forbid_schema_changes(current):
                 self._session.run("; ".join(_RUN_DEFERRED))
-        if not (current.effects.may_write or current.command_result or self._session.capture.has_changes):
+        if not (current.effects.may_write or current.group or self._session.capture.has_changes):
             self.commit_without_entry()
             return
 
@@ -171,7 +171,7 @@ class Commit:
         capture.verify(final.top)
 
         has_marker = is_single_write and final.top != EMPTY
-        if capture.has_writes or current.command_result or has_marker:
+        if capture.has_writes or current.group or has_marker:
             self._commit_writes(gid, final, can_prepare=can_prepare)
         elif capture.has_changes or (final.sequences and not final.is_read_only):
             self._commit_without_writes(gid, final, can_prepare=can_prepare)
@@ -266,10 +266,7 @@ class Commit:
 
     def _needs_only_primary(self, write_set: WriteSet) -> bool:
         """Return whether the commit may return before this host has applied its entry (rule: primary first)."""
-        if (
-            write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS)
-            or self._current.command_result is not None
-        ):
+        if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS) or self._current.group is not None:
             return False
         # On a site whose reads are not confirmed, the host's other processes would miss the commit.
         return self._session.capture.is_small and not limits().max_staleness

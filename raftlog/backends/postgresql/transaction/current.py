@@ -8,7 +8,7 @@ from typing import Final
 
 import psycopg
 
-from raftlog.apply.transactions.write_set import CommandResult
+from raftlog.apply.transactions.write_set import CallGroup
 from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.sessions.router import Begun, Router
@@ -41,6 +41,8 @@ class PossibleEffects:
     may_pin: bool = False
     # It may have changed a setting that outlasts the transaction.
     may_change_settings: bool = False
+    # It may have changed a setting or the mode of a constraint, if only until it ends.
+    has_local_settings: bool = False
     # What it leaves in its session, as far as the text of its statements and of the project's functions shows.
     in_session: Effect = _NOTHING
 
@@ -60,8 +62,8 @@ class CurrentTransaction:
         self.pending = PendingActions()
         # Tracks the tables that the transaction alters. None until its first schema statement.
         self.altering: Altering | None = None
-        # The result of the queued command that the transaction runs, if it runs one.
-        self.command_result: CommandResult | None = None
+        # The calls that a command worker has run in the transaction, once it is about to commit.
+        self.group: CallGroup | None = None
         self._has_recent_base = False  # see update_base()
 
     def begin(self, begun: Begun) -> None:
@@ -98,6 +100,7 @@ class CurrentTransaction:
         effects.prevents_prepare |= info.prevents_prepare
         effects.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
         effects.may_change_settings |= info.may_change_settings and not info.is_local
+        effects.has_local_settings |= info.may_change_settings
         self.note_session_effects(info.effects)
         if info.kind is StatementKind.SCHEMA or info.word == "TRUNCATE" or "setval" in info.calls:
             self.update_base()

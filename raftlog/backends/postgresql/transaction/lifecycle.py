@@ -17,7 +17,6 @@ import psycopg
 from psycopg import errors
 from psycopg.pq import TransactionStatus
 
-from raftlog.apply.applying import is_applying, runs_command
 from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.postgresql.apply.applier import BEGIN_APPLY, TransactionApplier
@@ -31,6 +30,7 @@ from raftlog.backends.postgresql.transaction.commit import Commit, SendWithEndin
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
+from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.client.rejections import retry_error
 from raftlog.client.retry import retry
 from raftlog.client.transaction_log import TransactionLog
@@ -61,7 +61,7 @@ class Transaction(BaseTransaction):
         # Whether the connection applies the log, so that its transactions begin and commit on this host's server only.
         # Changes: ApplyPort.
         self.applies_log = False
-        # Ends the transactions that block this connection. ApplyPort.cancel_blockers() sets it, on the node only.
+        # Ends the transactions that block this connection. Only the node and its command worker have one.
         self.unblocker: Unblocker | None = None
         # Whether the latest commit has succeeded although the connection was closed during it.
         self.is_loss_unreported = False
@@ -298,15 +298,6 @@ class Transaction(BaseTransaction):
 
     # Commit
 
-    def check_may_end(self, *, has_changes: bool = False) -> None:
-        """Refuse a COMMIT or ROLLBACK in a command, and a write in its hooks."""
-        is_write_of_hook = has_changes and is_applying() and not runs_command()
-        if is_write_of_hook or not self.replication.may_end_transaction():
-            raise NotReplicable(
-                "a command cannot end its transaction, and its hooks cannot write; make all changes inside the "
-                "command, without COMMIT or ROLLBACK"
-            )
-
     def prepare_with(self, send: SendWithEnding) -> None:
         """Have `send` append the statements that prepare a single write to its message."""
         self.current.effects.may_write = True
@@ -315,7 +306,7 @@ class Transaction(BaseTransaction):
 
     def commit(self) -> None:
         """End the transaction, through the log if it changed anything. Raises an error unless it has committed."""
-        self.check_may_end(has_changes=self.session.capture.has_changes)
+        refuse_end_of_transaction()
         try:
             with self.committing(), self.request():
                 if self.state is State.DEAD:

@@ -17,6 +17,7 @@ from raftlog.apply.transactions.write_set import (
     UPDATE,
     Altered,
     Captured,
+    EndOfCall,
     Origin,
     Replay,
     SequencePositions,
@@ -73,7 +74,6 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         replayed=summary.replayed,
         views=views,
         changes=msgspec.msgpack.encode(summary.feed.finish(altered_tables)),
-        command=current.command_result,
     )
 
     steps = builder.all_steps()  # this completes the builder's flags and tables
@@ -87,6 +87,7 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         read_rows=[],
         altered=altered,
         origin=origin,
+        group=current.group,
     )
 
 
@@ -105,6 +106,8 @@ class _Summary:
             if isinstance(change, Replay):
                 self.replayed.append(change.table)
                 self.feed.add_table(change.table, change.count)
+            elif isinstance(change, EndOfCall):
+                self.feed.end_call(change.position)
             elif isinstance(change, tuple):
                 operation, table_number, values = change
                 self._add_row(self._table_schemas[table_number], operation, values)

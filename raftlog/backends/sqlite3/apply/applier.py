@@ -7,7 +7,7 @@ enforcement(). The project's triggers are disabled while rows are applied, becau
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -15,8 +15,7 @@ from raftlog.apply.failures import describe_refusal, is_refusal
 from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
-from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.write_set import Captured, WriteSet
+from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import Versions
@@ -63,19 +62,6 @@ class TransactionApplier(BaseApplier):
 
     def new_entry(self, index: int, write_set: WriteSet) -> TransactionEntry:
         return TransactionEntry(self, index, write_set)
-
-    def record_captured(
-        self, index: int, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]
-    ) -> None:
-        """Update versions and fingerprints for the rows that a command has changed through this connection."""
-        self.versions.open()
-        entry = self.new_entry(index, WriteSet.of_steps([]))
-        has_statements = entry.add_captured(changes, table_schemas)
-        entry.record()
-        if has_statements:
-            self.prepare()
-            entry.record_schema({})
-        self.effects = entry.finish()
 
     def prepare(self) -> None:
         self.schema.refresh()

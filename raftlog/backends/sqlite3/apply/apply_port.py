@@ -140,16 +140,6 @@ class ApplyPort(TransactionPort):
         for (name,) in transaction.cursor.execute(sql).fetchall():
             transaction.cursor.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
-    def record(self, index: int) -> None:
-        transaction = self._transaction
-        transaction.applier.effects = b"", []
-        if transaction.capture.sink.changes:
-            with transaction.internal():
-                transaction.applier.record_captured(
-                    index, transaction.capture.sink.changes, transaction.capture.sink.table_schemas
-                )
-            transaction.capture.sink.truncate(0)
-
     def release_space(self) -> None:
         """Truncate a large WAL, and the unused end of a vacuumed file. SQLite would do so only at a later write.
 

@@ -8,7 +8,7 @@ A Refused message suggests no fix, because it becomes an apply result from which
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -17,7 +17,6 @@ from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fingerprint import Remainder, row_hash_as_int
 from raftlog.apply.transactions.fragments import FragmentStore
 from raftlog.apply.transactions.results import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
-from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import NO_VERSIONS
 from raftlog.apply.transactions.write_set import (
     DELETE,
@@ -25,9 +24,9 @@ from raftlog.apply.transactions.write_set import (
     INSERT,
     SOLE_WRITER,
     Addition,
-    Captured,
     Checksum,
     Deletes,
+    EndOfCall,
     Fragment,
     Inserts,
     Replay,
@@ -98,10 +97,10 @@ class TransactionEntry(BaseEntry):
             self._run_steps(triggers)
             if self.checks_references and (reason := self.references.describe_dangling()):
                 raise Refused(ApplyStatus.INTEGRITY if self.is_schema else ApplyStatus.CONFLICT, reason)
-            self.record()
+            self.changes.record()
             if self.is_schema:
                 triggers.disable()  # the origin's rows already include the effects of its triggers
-                self.record_schema(counters)
+                self.changes.record_schema(self.cursor, self.schema, self.applier.rows, counters)
         finally:
             triggers.enable()
         return self.apply_result
@@ -321,16 +320,8 @@ class TransactionEntry(BaseEntry):
     def _store_fragment(self, step: Fragment) -> None:
         self.applier.fragments.store(step, self.applier.log_time)
 
-    # Recording the changes. A command has already written its rows, so the applier calls these instead of run().
-
-    def add_captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
-        return self.changes.add_captured(changes, table_schemas)
-
-    def record(self) -> None:
-        self.changes.record()
-
-    def record_schema(self, counters: dict[str, int]) -> None:
-        self.changes.record_schema(self.cursor, self.schema, self.applier.rows, counters)
+    def _end_call(self, step: EndOfCall) -> None:
+        self.changes.feed.end_call(step.position)
 
     def finish(self) -> tuple[bytes, list[Group]]:
         return self.changes.finish()
@@ -374,4 +365,5 @@ _STEPS: Final[dict[type, Callable[[TransactionEntry, Any], None]]] = {
     Statistics: TransactionEntry._set_statistics,
     Checksum: TransactionEntry._set_checksum,
     Fragment: TransactionEntry._store_fragment,
+    EndOfCall: TransactionEntry._end_call,
 }

@@ -6,27 +6,20 @@ Later entries are certified against the versions (rules: certification, fingerpr
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from raftlog.apply.metadata.changes import ChangeCollector, Group
 from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
-from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, row_hash_as_int, sum_of
+from raftlog.apply.transactions.fingerprint import EMPTY, as_sum, sum_of
 from raftlog.apply.transactions.row_ids import Key, ids_of
-from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import (
-    INSERT,
-    UPDATE,
     Altered,
-    Captured,
     Checksum,
+    EndOfCall,
     Fragment,
-    SequenceSet,
-    Statement,
     Statistics,
-    VirtualWrite,
     WriteSet,
 )
 from raftlog.backends.sqlite3.apply.counters import counter_of, set_counter
@@ -34,7 +27,7 @@ from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS, Versions, WrittenValues
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 
-_Unversioned = Checksum | Statistics | Fragment  # these steps change nothing that certification looks at
+_Unversioned = Checksum | Statistics | Fragment | EndOfCall  # these steps change nothing that certification looks at
 
 
 class _Fingerprint(NamedTuple):
@@ -96,40 +89,6 @@ class EntryChanges:
         self._keys[table] = set()
         self.add_difference(table, 0)
 
-    # The changes of a command, which are captured instead
-
-    def add_captured(self, changes: Iterable[Captured], table_schemas: Mapping[int, TableSchema]) -> bool:
-        """Add a command's changes. Returns whether it may also have changed the schema."""
-        has_statements = False
-        for change in changes:
-            if isinstance(change, (Statement, SequenceSet)):
-                has_statements = True
-            elif isinstance(change, VirtualWrite):
-                self.add_virtual_write(change.table)
-            elif isinstance(change, tuple):
-                operation, number, values = change
-                self._add_captured_row(table_schemas[number], operation, values)
-        return has_statements
-
-    def _add_captured_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
-        name = table_schema.name
-        self.feed.captured(table_schema, operation, values)
-        if operation == UPDATE:
-            width = len(table_schema.columns)
-            old, new = values[:width], values[width:]
-            images = [old, new]
-            difference = row_hash_as_int(new) - row_hash_as_int(old)
-        elif operation == INSERT:
-            images = [values]
-            difference = row_hash_as_int(values)
-            self.raised_counters.add(name)
-        else:
-            images = [values]
-            difference = -row_hash_as_int(values)
-        self.written_keys(name).update(map(table_schema.key_of, images))
-        self.indexed_values.add(table_schema, images)
-        self.add_difference(name, difference)
-
     # After the last step
 
     def record(self) -> None:
@@ -171,9 +130,7 @@ class EntryChanges:
         """
         schema.forget()
         existing = set(schema.table_names())
-        altered: dict[str, Altered | None] = {each.table: each for each in self._write_set.altered}
-        if not self._write_set.is_schema:  # the statements of a command may have altered any table
-            altered = dict.fromkeys(existing)
+        altered = {each.table: each for each in self._write_set.altered}
         removed = self._differences.keys() - existing  # the entry wrote to these, and then renamed or dropped them
         index = self._index
         for name in sorted(altered.keys() | removed):
@@ -197,7 +154,7 @@ class EntryChanges:
     ) -> _Fingerprint:
         """Give a table the rows that the entry has for it, and return its new fingerprint."""
         if on_origin is None:
-            # The entry does not describe the table, as after a command's statements, so hash this host's rows.
+            # The entry does not describe the table, so hash this host's rows.
             return _Fingerprint(sum_of(rows.images(table_schema)), unhashed=0)
         if on_origin.sum is not None:
             # The origin has hashed its rows. If this host's differ, it takes the origin's values.

@@ -44,6 +44,7 @@ class RowSink:
     def clear(self, *, enabled: bool = False) -> None:
         self.changes = Changes()  # in order, without those that were undone
         self.statement_positions: list[int] = []  # of the schema statements in `changes`
+        self.checked_changes = 0  # the foreign keys of so many changes were checked at the end of a command
         # Whether changed rows are recorded, which is the case while a transaction is writing.
         self.enabled = enabled
         # An error raised inside a trigger. SQLite replaces it with its own, so Writer.fail() re-raises it.
@@ -140,6 +141,7 @@ class RowSink:
     def truncate(self, length: int) -> None:
         """Discard all but the first `length` changes, because SQLite has undone the rest."""
         self.changes.truncate(length)
+        self.checked_changes = min(self.checked_changes, length)
         self.statement_positions = [position for position in self.statement_positions if position < length]
         self._parts = ()
         self._conflicting.clear()

@@ -95,7 +95,9 @@ class Capture:
         references = References(self._cursor, self.schema)
         changes = self.sink.changes
         # Rows from before a schema statement may be in tables that it has dropped. The dry run checks those.
-        since_statement = changes.between(max(self.sink.statement_positions, default=0), len(changes))
+        since_statement = changes.between(
+            max([self.sink.checked_changes, *self.sink.statement_positions]), len(changes)
+        )
         for table_schema, old, new in changed_rows(since_statement, self.sink.table_schemas):
             if not table_schema.foreign_keys and not self.schema.referring_to(table_schema.name):
                 continue

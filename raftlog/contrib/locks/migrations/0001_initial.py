@@ -34,6 +34,7 @@ class Migration(migrations.Migration):
                 ("term", models.BigIntegerField()),
                 ("log_time", models.BigIntegerField()),
                 ("elapsed", models.BigIntegerField(default=0)),
+                ("counter", models.BigIntegerField(default=0)),
             ],
             options={
                 "abstract": False,
@@ -52,7 +53,7 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name="Done",
             fields=[
-                ("index", models.BigIntegerField(primary_key=True, serialize=False)),
+                ("number", models.BigIntegerField(primary_key=True, serialize=False)),
                 ("name", models.CharField(max_length=200)),
                 ("key", models.CharField(max_length=200)),
                 ("at", models.DateTimeField()),

@@ -1,0 +1,228 @@
+"""Runs a batch of calls in one transaction, whose entry lists each call with its result (rule: commands run once).
+
+This is all that a command worker does. It makes one attempt at each batch and keeps no state. The leader's queue
+(raft/server/calls.py) hands out every call again that has no outcome yet, so a call that was left out of the group, or
+whose group was rolled back, needs no handling here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from django.db import DatabaseError, Error, connections, transaction
+from msgspec.structs import replace
+
+from raftlog.apply.failures import is_deadlock, is_infrastructure, is_refusal
+from raftlog.apply.metadata.sessions import read_sessions
+from raftlog.apply.port import GroupPort, port_of
+from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
+from raftlog.client.handling import Retry, handling_of
+from raftlog.commands import codec
+from raftlog.commands.context import CommandContext
+from raftlog.commands.failures import encode_failure
+from raftlog.commands.hooks import Hook, hook_threads
+from raftlog.commands.registry import CommandFunction, Registry, registry
+from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
+from raftlog.exceptions import CommandNotSupported, RaftlogError
+from raftlog.exceptions.database import TransactionConflict
+from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
+from raftlog.raft.server.calls import Call, CallBatch
+from raftlog.raft.server.ports import FAILED
+from raftlog.utils import clock
+from raftlog.utils.redaction import error_without_values
+
+# Seconds after which no further call joins a group. Its first callers, and on SQLite all writers, wait that long.
+GROUP_TIME: Final = 0.05
+MAX_RESULT_BYTES: Final = 1 << 20  # likewise, of the results so far
+OPTIMISTIC_ATTEMPTS: Final = 5  # of a call that conflicts with transactions, before it locks all tables
+MAX_ATTEMPTS: Final = 20  # after which a conflict is the call's result
+
+# Wraps the project's code of one call, to enforce its time limit. It gets the call, its command and the transaction.
+Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None]]
+
+
+class Report(msgspec.Struct, array_like=True):
+    """What a worker tells its node after an attempt at a batch."""
+
+    calls: list[Call] = []  # those whose `attempts` or `failure` have changed
+    problem: str = ""  # why no call can commit at the moment, or ""
+    # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
+    is_last: bool = False
+
+
+class _Started(NamedTuple):
+    call: Call
+    command: CommandFunction
+
+
+class _RollBack(Exception):
+    """Ends a group that cannot continue after its latest call."""
+
+    def __init__(self, error: BaseException, *, is_conflict: bool = False) -> None:
+        self.error = error
+        self.is_conflict = is_conflict
+
+
+@contextmanager
+def unwatched(call: Call, command: CommandFunction, port: GroupPort) -> Iterator[None]:
+    yield
+
+
+def run_group(alias: str, batch: CallBatch, watch: Watch = unwatched, commands: Registry = registry) -> Report:
+    """Run the first calls of `batch` and commit them, on this thread's connection. Raises only runner.Interrupted."""
+    return Group(alias, batch, watch, commands).run()
+
+
+class Group:
+    """One attempt at a batch."""
+
+    def __init__(self, alias: str, batch: CallBatch, watch: Watch, commands: Registry) -> None:
+        self._connection: Any = connections[alias]
+        self._batch = batch
+        self._watch = watch
+        self._commands = commands
+        self._records: list[CallRecord] = []
+        self._started: list[_Started] = []  # the calls whose functions have run
+        self._hooks: list[list[Hook]] = []  # for each call that has any
+        self._needs_new_connection = False
+
+    def run(self) -> Report:
+        try:
+            with hook_threads.expecting():
+                with transaction.atomic(using=self._connection.alias):
+                    self._run_calls()
+                for hooks in self._hooks:
+                    hook_threads.submit(hooks)
+        except _RollBack as rollback:
+            self._needs_new_connection |= not rollback.is_conflict
+            return replace(self._after_call_has_failed(rollback), is_last=isinstance(rollback.error, UnbalancedAtomic))
+        except Exception as error:  # noqa: BLE001  (no call may stop the worker)
+            self._needs_new_connection |= not isinstance(error, RaftlogError)
+            return self._after_transaction_has_failed(error)
+        finally:
+            self._close_connections()
+        return Report()
+
+    # In the transaction
+
+    def _run_calls(self) -> None:
+        self._connection.clean_savepoints()  # with the same names as in the last group, their statements are cached
+        attempts = self._batch.calls[0].attempts
+        # Every other attempt does without the locks, which a long transaction may keep it from getting.
+        port = port_of(self._connection).begin_group(locks_tables=attempts >= OPTIMISTIC_ATTEMPTS and attempts % 2 == 1)
+        ends_at = clock.monotonic() + GROUP_TIME
+        result_bytes = 0
+        with read_sessions(self._connection) as sessions:
+            for call in self._batch.calls:
+                if self._records and (clock.monotonic() > ends_at or result_bytes > MAX_RESULT_BYTES):
+                    break
+                if self._started and not port.can_continue():
+                    break
+                if sessions.lookup(client_header(call.payload), self._batch.log_time) is not None:
+                    self._record(call, SKIPPED, b"")
+                elif call.failure:
+                    self._record(call, FAILED, call.failure)
+                elif clock.monotonic() < call.deadline:
+                    result_bytes += self._run_call(call, port)
+        if self._records:
+            port.attach(CallGroup(self._batch.term, self._records))
+
+    def _run_call(self, call: Call, port: GroupPort) -> int:
+        """Run and record a call. Returns the size of its result. Raises _RollBack."""
+        try:
+            command, body = find_command(self._commands, call.payload[HEADER_BYTES:])
+        except CommandNotSupported as error:
+            # This is a result like any other, so that a copy of the call that was sent earlier cannot commit.
+            self._record(call, FAILED, encode_failure(error))
+            return 0
+        self._started.append(_Started(call, command))
+        context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
+        with self._watch(call, command, port):
+            ended = run_call(self._connection.alias, command, body, context, partial(port.end_call, len(self._records)))
+        self._needs_new_connection |= port.has_changed_session()
+        self._check_transaction(call, ended, port)
+        self._record(call, ended.status, ended.result, command.name)
+        if ended.hooks:
+            self._hooks.append(ended.hooks)
+        return len(ended.result)
+
+    def _check_transaction(self, call: Call, ended: Ended, port: GroupPort) -> None:
+        """Raise _RollBack if the call's failure cannot be committed in this transaction, or must not be.
+
+        The class of an exception never decides that the host is at fault, because a function may raise any.
+        """
+        if ended.error is None:
+            return
+        if isinstance(ended.error, UnbalancedAtomic):
+            raise _RollBack(ended.error)
+        try:
+            port.raise_if_aborted()
+        except Exception as fatal_error:
+            if _is_outage(fatal_error):
+                raise
+            raise _RollBack(ended.error) from None
+        if self._connection.needs_rollback or self._connection.closed_in_transaction:
+            raise _RollBack(ended.error)
+        if call.attempts < MAX_ATTEMPTS and _is_conflict(ended.error):
+            raise _RollBack(ended.error, is_conflict=True)
+
+    def _record(self, call: Call, status: int, result: bytes, name: str = "") -> None:
+        header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
+        name = name or codec.name_of_command(body)
+        self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result))
+
+    # After a rollback
+
+    def _after_call_has_failed(self, rollback: _RollBack) -> Report:
+        """A call fails only for what it has done alone, because earlier calls' rows have been rolled back."""
+        if rollback.is_conflict or len(self._started) > 1:
+            return Report([_with_another_attempt(self._started[-1].call)])
+        return self._fail(self._started[0], rollback.error)
+
+    def _after_transaction_has_failed(self, error: Exception) -> Report:
+        """The transaction could not begin, or could not commit."""
+        if not self._started or _is_outage(error) or self._is_fault_of_server(error):
+            first = self._batch.calls[0]
+            changed = [_with_another_attempt(first)] if first.attempts >= OPTIMISTIC_ATTEMPTS else []
+            return Report(changed, error_without_values(f"{type(error).__name__}: {error}"))
+        if len(self._started) > 1 or (_is_conflict(error) and self._started[0].call.attempts < MAX_ATTEMPTS):
+            return Report([_with_another_attempt(started.call) for started in self._started])
+        return self._fail(self._started[0], error)
+
+    def _is_fault_of_server(self, error: Exception) -> bool:
+        is_of_host = is_infrastructure(error, self._connection.Database.Error) and not is_refusal(error)
+        return is_of_host and not _is_conflict(error)
+
+    def _fail(self, started: _Started, error: BaseException) -> Report:
+        ended = failed(started.command, error)
+        if ended.hooks:
+            hook_threads.submit(ended.hooks)
+        return Report([replace(started.call, failure=ended.result)])
+
+    def _close_connections(self) -> None:
+        """Treat the other aliases as Django does after a request. The replicated one stays open if it is clean."""
+        for connection in connections.all(initialized_only=True):
+            with suppress(Error):
+                if connection is not self._connection:
+                    connection.close_if_unusable_or_obsolete()
+                elif self._needs_new_connection or connection.in_atomic_block:
+                    connection.close()
+        if self._connection.in_atomic_block:  # Django never reopens such a connection
+            del connections[self._connection.alias]
+
+
+def _with_another_attempt(call: Call) -> Call:
+    return replace(call, attempts=call.attempts + 1)
+
+
+def _is_conflict(error: BaseException) -> bool:
+    return isinstance(error, TransactionConflict) or (isinstance(error, DatabaseError) and is_deadlock(error))
+
+
+def _is_outage(error: Exception) -> bool:
+    """Whether an error of raftlog's own means that a later attempt may succeed, whichever calls it has."""
+    return handling_of(error).retry is not Retry.NEVER

@@ -1,0 +1,106 @@
+"""The node's `commands` thread, which passes the leader's waiting calls to its worker, one batch at a time."""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+from raftlog.client.waits import Activity
+from raftlog.commands import codec
+from raftlog.commands.registry import MAX_TIME_LIMIT
+from raftlog.node.worker.interface import Worker
+from raftlog.raft.consensus.entries import HEADER_BYTES
+from raftlog.raft.server.calls import CallBatch, CallQueue
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.commands")
+
+IDLE_INTERVAL: Final = 1.0  # seconds between calls of Worker.tidy_up() while no call waits
+FIRST_RETRY: Final = 0.01  # seconds until the next batch if none can commit; doubles up to LAST_RETRY
+LAST_RETRY: Final = 0.5
+
+
+class CommandDispatcher(Component):
+    """Every node has one, and only the leader's gets calls."""
+
+    def __init__(self, server: RaftServer, worker: Worker) -> None:
+        super().__init__(server.state.raft.node_id, server.died)
+        self._server = server
+        self._state = server.state
+        self._worker = worker
+        self._queue = server.state.proposals.calls = CallQueue()
+        self._batch: CallBatch | None = None  # the one that the worker has. Any thread may read it
+        self.add_thread("commands", self._main, step_timeout=2 * MAX_TIME_LIMIT)
+
+    def running(self) -> list[Activity]:
+        """Return the call that the worker is running, if any. Thread-safe."""
+        batch, running = self._batch, self._worker.progress.running
+        if batch is None or running is None:
+            return []
+        seconds = clock.monotonic() - running.began_at
+        began_at = clock.wall_microseconds() / 1e6 - seconds
+        names = [codec.name_of_command(call.payload[HEADER_BYTES:]) for call in batch.calls if call.key == running.key]
+        limit = f"its time limit is {running.time_limit:g} s"
+        return [Activity(None, name, seconds, reason=limit, node_id=self._node_id, began_at=began_at) for name in names]
+
+    def finish(self, timeout: float) -> None:
+        """Before the node stops, wait for the worker's batch and hooks, which may need the node to commit.
+
+        Leadership is transferred first, so that new calls need not wait for that.
+        """
+        if self._worker.has_hooks_to_lose:
+            self._server.hand_over()
+            self._stop_within(timeout)
+            self.join(timeout)
+
+    def ask_to_stop(self) -> None:
+        self._stop_within(0.0)
+
+    def _stop_within(self, timeout: float) -> None:
+        self._worker.finish_by(clock.monotonic() + timeout)
+        self.stopping.set()
+        with self._state.monitor:
+            self._state.command_work.notify()
+
+    def _main(self, set_status: SetStatus) -> None:
+        delay = FIRST_RETRY
+        with self._worker.started():
+            while not self.stopping.is_set():
+                set_status("waiting for calls")
+                self._worker.tidy_up()
+                if (batch := self._take_batch()) is None:
+                    continue
+                set_status(f"running up to {len(batch.calls)} calls")
+                if problem := self._run(batch):
+                    self._report(problem, is_lasting=delay == LAST_RETRY)
+                    self.stopping.wait(delay)
+                delay = min(2 * delay, LAST_RETRY) if problem else FIRST_RETRY
+
+    def _take_batch(self) -> CallBatch | None:
+        """Return the next batch, or wait for a while and return None."""
+        state = self._state
+        with state.monitor:
+            batch = state.take_calls(now := state.monitor.monotonic())
+            if batch is None and not self.stopping.is_set():
+                state.command_work.wait_until(now + IDLE_INTERVAL)
+        return batch
+
+    def _run(self, batch: CallBatch) -> str:
+        """Returns why no call can commit at the moment, or ""."""
+        self._batch = batch
+        report = self._worker.run(batch)
+        self._batch = None
+        if report.calls:
+            with self._state.monitor:
+                self._queue.update(report.calls)
+        return report.problem
+
+    def _report(self, problem: str, *, is_lasting: bool) -> None:
+        """Every change of leader fails a batch or two, so only a lasting problem is a warning."""
+        text = "commands could not commit, and will be run again: %s. If this continues, run `manage.py raft status`"
+        fields = log_fields("commands_held_up", node=self._node_id, reason=problem)
+        logger.log(logging.WARNING if is_lasting else logging.INFO, text, problem, extra=fields)

@@ -1,0 +1,35 @@
+"""What the dispatcher needs from a command worker."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import AbstractContextManager
+
+from raftlog.commands.group import Report
+from raftlog.node.worker.progress import Progress
+from raftlog.raft.server.calls import CallBatch
+
+
+class Worker(ABC):
+    """Only the dispatcher's thread calls the methods, except where they say otherwise."""
+
+    progress: Progress
+
+    @abstractmethod
+    def started(self) -> AbstractContextManager[None]:
+        """Return a context manager around all calls of run()."""
+
+    @abstractmethod
+    def run(self, batch: CallBatch) -> Report:
+        """Make one attempt at a batch, and wait for its end."""
+
+    def tidy_up(self) -> None:  # noqa: B027
+        """Called between batches, and about once a second without any."""
+
+    @property
+    def has_hooks_to_lose(self) -> bool:
+        """Whether hooks may be running that would end together with the node. Thread-safe."""
+        return False
+
+    def finish_by(self, deadline: float) -> None:  # noqa: B027
+        """Set the time at which the current batch and all hooks are given up, because the node stops. Thread-safe."""

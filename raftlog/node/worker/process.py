@@ -1,0 +1,204 @@
+"""The node's side of a worker that is a child process. Unlike a thread, it can be stopped, and it may crash."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import os
+import signal
+import socket
+import struct
+from collections.abc import Iterator
+from functools import partial
+from math import inf
+from multiprocessing.connection import Connection, wait
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from raftlog.commands import codec, runner
+from raftlog.commands.failures import report_stopped
+from raftlog.commands.group import Report
+from raftlog.conf import Settings
+from raftlog.exceptions import CommandCrashed, CommandFailed, CommandTimedOut
+from raftlog.node.worker import child
+from raftlog.node.worker.fork_server import ForkServer
+from raftlog.node.worker.interface import Worker
+from raftlog.node.worker.progress import Progress, RunningCall
+from raftlog.raft.consensus.entries import HEADER_BYTES
+from raftlog.raft.server.calls import CallBatch
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.commands")
+
+CHECK_INTERVAL: Final = 0.05  # seconds between checks of a running call
+GRACE: Final = 1.0  # seconds after a time limit in which the worker may release its locks, before it is killed
+SIGNAL_INTERVAL: Final = 0.4  # seconds after which the function is interrupted again, because its cleanup may wait too
+MAX_SILENCE: Final = 5  # seconds for which none of its threads may run between two calls, for example because of a hook
+HOOK_TIME: Final = 60.0  # seconds that a replaced worker has for its hooks
+MAX_REPLACED: Final = 8  # workers that are still running hooks. Beyond this, the oldest is killed
+_STACK_BYTES: Final = 64 << 10
+
+_decode_report = msgspec.msgpack.Decoder(Report).decode
+
+
+class _Child:
+    """One worker's process. Raises OSError if it cannot be started."""
+
+    def __init__(self, fork_server: ForkServer) -> None:
+        self._fork_server = fork_server
+        self.kill_at = inf  # once it is replaced
+        ours, theirs = socket.socketpair()
+        with ours, theirs:
+            ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("@ll", MAX_SILENCE, 0))
+            self._stack_pipe, their_pipe = os.pipe()
+            try:
+                for descriptor in (self._stack_pipe, their_pipe):
+                    os.set_blocking(descriptor, False)
+                self.pid = fork_server.start([theirs.fileno(), their_pipe])
+            except BaseException:
+                os.close(self._stack_pipe)
+                raise
+            finally:
+                os.close(their_pipe)
+            self.channel = Connection(ours.detach())
+
+    def read_stack(self) -> str:
+        """Return the project's part of the last stack that the process has written, with the innermost call last."""
+        try:
+            text = os.read(self._stack_pipe, _STACK_BYTES).decode(errors="replace")
+        except BlockingIOError:
+            return ""
+        frames = [line for line in text.rpartition("(most recent call first):")[2].splitlines() if "  File " in line]
+        own = next((depth for depth, line in enumerate(frames) if runner.__file__ in line), len(frames))
+        return "\n".join(["Stack (most recent call last):", *reversed(frames[:own])]) if frames else ""
+
+    def has_exited(self, timeout: float = 0.0) -> bool:
+        """Wait for the end of the pipe, which the process keeps open until it exits."""
+        return bool(wait([self._stack_pipe], timeout)) and not os.read(self._stack_pipe, _STACK_BYTES)
+
+    def end(self) -> int:
+        """See ForkServer.end()."""
+        self.channel.close()
+        os.close(self._stack_pipe)
+        return self._fork_server.end(self.pid)
+
+
+class ProcessWorker(Worker):
+    """Create it before the process has threads, and call close() last. The first batch starts a worker's process."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.progress = Progress()
+        self._proposal_timeout = settings.proposal_timeout
+        self._fork_server = ForkServer(partial(child.main, settings, self.progress))
+        self._child: _Child | None = None
+        self._replaced: list[_Child] = []  # those that only finish their hooks, oldest first
+        self._deadline = inf
+
+    def close(self) -> None:
+        self._fork_server.close()
+
+    @contextlib.contextmanager
+    def started(self) -> Iterator[None]:
+        yield
+        self._replace_child()
+        for each in self._replaced:
+            while not each.has_exited(CHECK_INTERVAL) and clock.monotonic() < min(self._deadline, each.kill_at):
+                pass
+            _end_replaced(each)
+        self._replaced = []
+
+    @property
+    def has_hooks_to_lose(self) -> bool:
+        return self._child is not None or bool(self._replaced)
+
+    def finish_by(self, deadline: float) -> None:
+        self._deadline = min(self._deadline, deadline)
+
+    def tidy_up(self) -> None:
+        for each in list(self._replaced):
+            if len(self._replaced) > MAX_REPLACED or each.has_exited() or clock.monotonic() > each.kill_at:
+                self._replaced.remove(each)
+                _end_replaced(each)
+
+    def run(self, batch: CallBatch) -> Report:
+        self.progress.beat()
+        if self._child is None:
+            try:
+                self._child = _Child(self._fork_server)
+            except OSError as error:
+                return Report(problem=f"no worker can be started: {error}")
+        process, overdue, signal_at = self._child, None, inf
+        try:
+            process.channel.send_bytes(msgspec.msgpack.encode(batch))
+            while not process.channel.poll(CHECK_INTERVAL):
+                running = self.progress.running
+                if running is not None and running.is_overdue():
+                    if running == overdue and running.is_overdue(GRACE):
+                        return self._after_end(process, batch, overdue, may_finish_hooks=False)
+                    if clock.monotonic() >= signal_at or running != overdue:
+                        overdue, signal_at = running, clock.monotonic() + SIGNAL_INTERVAL
+                        os.kill(process.pid, child.TIME_LIMIT_SIGNAL)
+                elif clock.monotonic() > self._deadline or (running is None and self.progress.silent_for > MAX_SILENCE):
+                    self.progress.running = None  # it is not the call's fault
+                    return self._after_end(process, batch, None, may_finish_hooks=False)
+            report = _decode_report(process.channel.recv_bytes())
+        except (EOFError, OSError, msgspec.DecodeError):
+            return self._after_end(process, batch, overdue, may_finish_hooks=True)
+        if report.is_last:
+            self._replace_child()
+        return report
+
+    def _after_end(
+        self, process: _Child, batch: CallBatch, overdue: RunningCall | None, *, may_finish_hooks: bool
+    ) -> Report:
+        """The process has stopped answering. Fail the call that it was running, if any. The others are run again."""
+        running, stack = self.progress.running, process.read_stack()
+        has_timed_out = running is not None and running == overdue
+        if has_timed_out and may_finish_hooks:
+            self._replace_child()
+            ending = ""
+        else:
+            self._child = None
+            ending = _describe_exit(process.end())
+        self.progress.running = None
+
+        call = next((call for call in batch.calls if running is not None and call.key == running.key), None)
+        if running is None or call is None:
+            return Report(problem=f"the worker {ending}\n{stack}".rstrip())
+        kind: type[CommandFailed] = CommandCrashed
+        what = f"was rolled back, because its worker {ending}"
+        if has_timed_out:
+            kind = CommandTimedOut
+            what = (
+                f"was stopped and rolled back at its time limit of {running.time_limit:g} s. Shorten it, or raise "
+                "@command(time_limit=…)"
+            )
+        failure = report_stopped(codec.name_of_command(call.payload[HEADER_BYTES:]), kind, what, stack)
+        # The failure is committed even if its caller has given up, so that outcome() finds it.
+        deadline = max(call.deadline, clock.monotonic() + self._proposal_timeout)
+        return Report([replace(call, failure=failure, deadline=deadline)])
+
+    def _replace_child(self) -> None:
+        """Let the current process finish its hooks. The next batch starts another."""
+        if (process := self._child) is not None:
+            process.channel.close()
+            process.kill_at = clock.monotonic() + HOOK_TIME
+            self._replaced.append(process)
+            self._child = None
+
+
+def _end_replaced(process: _Child) -> None:
+    if process.end() == -signal.SIGKILL:
+        text = "a command worker was killed before all on_commit() hooks had ended. Move long work into a task"
+        logger.error(text, extra=log_fields("hooks_lost"))
+
+
+def _describe_exit(code: int) -> str:
+    if code >= 0:
+        return f"exited with code {code}"
+    if code == -signal.SIGKILL:
+        return "was killed (SIGKILL), perhaps for lack of memory"
+    return f"was ended by signal {-code} ({signal.strsignal(-code)})"

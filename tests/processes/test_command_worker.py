@@ -1,0 +1,164 @@
+"""No command stops a cluster: only its own call fails, whatever it does to the worker (rule: commands run once)."""
+
+import json
+import signal
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.hosts import TIMEOUT, HostCluster
+from tests.processes.shelf.holder import Application
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.processes
+
+SETTINGS = "tests.processes.errands.settings"
+KEYS = {"sqlite": "integer", "postgresql": "serial"}
+
+
+@pytest.fixture(scope="module", params=KEYS)
+def cluster(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("worker")
+    with ExitStack() as stack:
+        if request.param == "sqlite":
+            made = HostCluster(3, directory, settings_module=SETTINGS)
+        else:
+            from tests.processes.test_orm_postgresql import cluster_of, node_databases  # it needs psycopg
+
+            made = cluster_of(stack.enter_context(node_databases()), directory, SETTINGS)
+        stack.enter_context(made).begin()
+        for host in made:
+            host.application = stack.enter_context(Application(host, "tests.processes.errands.application"))
+        table = f"CREATE TABLE errand (id {KEYS[request.param]} PRIMARY KEY, name text, parent integer)"
+        assert made["a"].application.run(f"run({table!r})") is None
+        yield made
+        assert len(made.running) == 3
+
+
+def count(host, name):
+    [[found]] = host.application.run(f"run('SELECT count(*) FROM errand WHERE name = %s', {name!r})")
+    return found
+
+
+def marks(cluster, name):
+    """Return how often the hosts have left this mark."""
+    paths = [host.settings.data_dir / name for host in cluster]
+    return sum(len(path.read_text()) for path in paths if path.exists())
+
+
+def release(cluster, name):
+    for host in cluster:
+        (host.settings.data_dir / f"release {name}").touch()
+
+
+@pytest.mark.parametrize(
+    ("way", "error"),
+    [
+        *((way, "CommandTimedOut") for way in ("loop", "sleep", "query", "catch", "raise another")),
+        *((way, "CommandCrashed") for way in ("exit", "kill", "abort")),
+        *((way, "CommandFailed") for way in ("memory", "generator")),
+    ],
+)
+def test_a_call_that_misbehaves_fails_alone_and_the_others_take_effect_once(cluster, way, error):
+    caller, other = cluster.followers[0], f"lambda: add.propose(name='beside {way}')"
+    ends = caller.application.run(f"at_once({other}, {other}, lambda: misbehave.propose({way!r}), {other}, {other})")
+    assert ends.pop(2) == error
+    assert len({key for key in ends if isinstance(key, int)}) == 4
+    assert [(count(host, way), count(host, f"beside {way}")) for host in cluster] == [(0, 4)] * 3
+    assert marks(cluster, f"hook of {way}") == 0
+
+
+def test_the_error_of_a_time_limit_names_the_limit_the_fix_and_the_line(cluster):
+    leader = cluster.leader
+    answer = cluster.followers[0].application.run("misbehave.propose('loop')")
+    assert "time limit of 0.5 s" in answer["text"]
+    assert "time_limit=" in answer["text"]
+    assert "in loop" in answer["cause"]
+    assert "in loop" in leader.log_file.read_text()
+
+
+@pytest.mark.parametrize("way", ["fork", "terminate"])
+def test_a_command_that_forks_takes_effect_once(cluster, way):
+    assert cluster.leader.application.run(f"misbehave.propose({way!r})") is None
+    assert count(cluster.leader, way) == 1
+
+
+def test_an_alarm_ends_with_its_call(cluster):
+    run = cluster.leader.application.run
+    release(cluster, "alarm")
+    worker = run("wait_for.propose('alarm')")
+    assert run("misbehave.propose('alarm'), time.sleep(1.2), wait_for.propose('alarm')") == [None, None, worker]
+
+
+def test_raft_activity_names_a_running_command_and_queries_do_not_wait_for_it(cluster):
+    caller, other = cluster.followers
+    caller.application.send("wait_for.propose('watched')")
+    try:
+        wait_until(lambda: marks(cluster, "start of watched"), "the command runs")
+        (running,) = json.loads(other.manage("raft", "activity", "--json"))["commands"]
+        assert (running["owner"], running["node_id"]) == ("errands.wait_for", cluster.leader.node_id)
+        assert "errands.wait_for" in other.manage("raft", "activity")
+        assert count(other, "watched") == count(cluster.leader, "watched") == 0
+    finally:
+        release(cluster, "watched")
+        worker = caller.application.answer()
+    assert worker != cluster.leader.process.pid
+
+
+def test_a_hook_that_hangs_delays_nothing_and_survives_another_calls_time_limit(cluster):
+    caller = cluster.followers[0]
+    assert caller.application.run("add.propose(name='hanging', hangs=True)")
+    assert caller.application.run("misbehave.propose('thread')")["error"] == "CommandTimedOut"
+    assert caller.application.run("add.propose(name='after hanging')")
+    wait_until(lambda: marks(cluster, "hook of after hanging"), "the later hook has run")
+    assert (count(cluster.leader, "hanging"), marks(cluster, "hook of hanging")) == (1, 0)
+    release(cluster, "hanging")
+    wait_until(lambda: marks(cluster, "hook of hanging") == 1, "the hook has run")
+
+
+def test_every_hook_runs_once_although_leadership_is_transferred(cluster):
+    caller, stop = cluster["a"].application, "path_of('release transfers').exists()"
+    caller.send(f"sum(bool(add.propose(name='transferred')) for _ in iter(lambda: {stop}, True))")
+    try:
+        for _ in range(2):
+            cluster["b"].manage("raft", "transfer", cluster.followers[0].node_id)
+    finally:
+        release(cluster, "transfers")
+        calls = caller.answer()
+    assert count(cluster["a"], "transferred") == calls
+    wait_until(lambda: marks(cluster, "hook of transferred") >= calls, "all hooks have run")
+    assert marks(cluster, "hook of transferred") == calls
+
+
+def test_a_node_that_is_asked_to_stop_finishes_its_hooks(cluster):
+    leader, caller = cluster.leader, cluster.followers[0]
+    assert caller.application.run("add.propose(name='stopping', hangs=True)")
+    leader.send_signal(signal.SIGTERM)
+    try:
+        cluster.wait_for_leader(TIMEOUT, other_than=[leader.node_id])
+        release(cluster, "stopping")
+        assert leader.wait(TIMEOUT) == 0
+        assert marks(cluster, "hook of stopping") == 1
+    finally:
+        leader.stop()
+        cluster.restart_stopped()
+
+
+def test_a_call_whose_leader_is_killed_runs_again_and_takes_effect_once_and_no_worker_is_left(cluster):
+    leader, caller = cluster.leader, cluster.followers[0]
+    release(cluster, "first")
+    worker = caller.application.run("wait_for.propose('first')")
+    caller.application.send("wait_for.propose('failover')")
+    try:
+        wait_until(lambda: marks(cluster, "start of failover") == 1, "the command runs")
+        leader.process.kill()  # only the node, and not its children
+        wait_until(lambda: marks(cluster, "start of failover") == 2, "it runs on the new leader")
+        wait_until(lambda: not Path(f"/proc/{worker}/exe").exists(), "the old worker has ended")
+    finally:
+        release(cluster, "failover")
+        leader.kill()
+        cluster.restart_stopped()
+    assert caller.application.answer() not in (worker, None)
+    assert [count(host, "failover") for host in cluster] == [1] * 3
+    wait_until(lambda: marks(cluster, "hook of failover") == 1, "its hook has run")
