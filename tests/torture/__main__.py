@@ -20,6 +20,7 @@ from tests.torture.options import READS, Options
 from tests.torture.run import WORKLOADS, torture, workload_of
 from tests.torture.schedule import BY_NAME
 
+ON_POSTGRESQL = ("orm", "fresh-reads", "random-commands")
 LINE_INTERVAL = 10.0  # seconds between two lines of progress where there is no terminal
 
 EPILOG = """\
@@ -78,7 +79,7 @@ def parser() -> argparse.ArgumentParser:
     made = argparse.ArgumentParser(
         prog="python -m tests.torture",
         description="Real nodes under real faults.",
-        epilog=EPILOG.format(workloads="\n".join(f"  {name:<14}{each.__doc__}" for name, each in WORKLOADS.items())),
+        epilog=EPILOG.format(workloads="\n".join(f"  {name:<17}{each.__doc__}" for name, each in WORKLOADS.items())),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     made.add_argument("--minutes", type=float, default=2.0, help="how long faults strike (default 2)")
@@ -86,7 +87,7 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--seed", type=int, help="of the schedule (default: a fresh one; it is printed)")
     made.add_argument("--network", choices=("auto", "netns", "proxy"), default="auto", help="how pairs are cut")
     made.add_argument("--workload", choices=WORKLOADS, default="commands", help="what clients do")
-    made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="for orm and fresh-reads")
+    made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="see below")
     made.add_argument("--mutation", default="", help="a bug that must be found; see --list-mutations")
     made.add_argument("--no-leases", action="store_true", help="with RAFTLOG['LEASES'] = False")
     made.add_argument("--reads", type=int, default=READS, help=f"that fresh-reads checks at least (default {READS})")
@@ -112,8 +113,8 @@ def main(arguments: list[str] | None = None) -> int:
     if given.list_mutations:
         sys.stdout.write("".join(f"{bug:<30} {name}\n" for name, each in WORKLOADS.items() for bug in each.mutations))
         return 0
-    if given.engine != "sqlite" and (given.workload not in ("orm", "fresh-reads") or given.network == "netns"):
-        made.error("--engine postgresql needs --workload orm or fresh-reads, and does not work with netns")
+    if given.engine != "sqlite" and (given.workload not in ON_POSTGRESQL or given.network == "netns"):
+        made.error(f"--engine postgresql needs --workload {' or '.join(ON_POSTGRESQL)}, and does not work with netns")
     if given.minutes <= 0 or not 1 <= given.nodes <= 9 or given.clients < 1 or given.threads < 1:
         made.error("--minutes, --clients and --threads must be positive, --nodes from 1 to 9")
     options = Options(

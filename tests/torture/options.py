@@ -18,7 +18,7 @@ class Options:
     threads: int = 3
     kinds: tuple[str, ...] = ()  # of faults; if empty, all that suit the workload
     workload: str = "commands"
-    engine: str = "sqlite"  # or "postgresql", with "orm" or "fresh-reads"
+    engine: str = "sqlite"  # or "postgresql", with some workloads
     tls: bool = False  # wss:// between the nodes
     leases: bool = True  # RAFTLOG["LEASES"]
     reads: int = READS  # that "fresh-reads" checks at least

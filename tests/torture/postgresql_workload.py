@@ -1,4 +1,4 @@
-"""The workloads "orm" and "fresh-reads" on PostgreSQL: each node has a server of its own, which faults strike too."""
+"""The workloads that also run on PostgreSQL: each node has a server of its own, which faults strike too."""
 
 from __future__ import annotations
 
@@ -17,12 +17,18 @@ from tests.torture import sick_primaries
 from tests.torture.fresh_reads import FreshReads
 from tests.torture.nemesis import Strike
 from tests.torture.options import Options
+from tests.torture.random_commands import RandomCommands
 from tests.torture.recorded import Orm
 from tests.torture.report import Report
 from tests.torture.schedule import COMMON, SERVER_KINDS, SICK_PRIMARY_KINDS
 from tests.torture.verify import STABLE_WITHIN
 from tests.torture.workload import Workload
 
+# A copy of a node's directory would not include its database.
+_KINDS: Final = (
+    *(name for name in COMMON if name not in ("older_disk", "clone")),
+    *(kind.name for kind in SERVER_KINDS),
+)
 _TABLES: Final = "SELECT tablename FROM pg_tables WHERE schemaname = 'public' AND tablename <> ALL(%s)"
 
 
@@ -58,15 +64,14 @@ class FreshReadsOnPostgresql(OnPostgresql, FreshReads):
     kinds = (*FreshReads.kinds, "server_killed", "server_paused_leader")
 
 
+class RandomCommandsOnPostgresql(OnPostgresql, RandomCommands):
+    kinds = (*_KINDS, "transfer")
+
+
 class OrmOnPostgresql(OnPostgresql, Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
-    # A copy of a node's directory would not include its database.
-    kinds = (
-        *(name for name in COMMON if name not in ("older_disk", "clone")),
-        *(kind.name for kind in SERVER_KINDS),
-        *(kind.name for kind in SICK_PRIMARY_KINDS if sick_primaries.is_possible(kind.name)),
-    )
+    kinds = (*_KINDS, *(kind.name for kind in SICK_PRIMARY_KINDS if sick_primaries.is_possible(kind.name)))
     mutations = ()
     client_module = "tests.torture.postgresql_client"
 
@@ -89,6 +94,13 @@ class OrmOnPostgresql(OnPostgresql, Orm):
                 except AssertionError as table:
                     found.append(f"{name} keeps other fingerprints than its rows have, of {table}")
         return found
+
+
+WORKLOADS: Final[dict[str, type[Workload]]] = {
+    "orm": OrmOnPostgresql,
+    "fresh-reads": FreshReadsOnPostgresql,
+    "random-commands": RandomCommandsOnPostgresql,
+}
 
 
 def _copy(settings: dict[str, Any], path: Path) -> int:

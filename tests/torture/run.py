@@ -22,6 +22,7 @@ from tests.torture.machines import Machines
 from tests.torture.nemesis import Nemesis
 from tests.torture.network import Network, make_network
 from tests.torture.options import Options
+from tests.torture.random_commands import RandomCommands
 from tests.torture.reads import Reads
 from tests.torture.recorded import Commands, Orm
 from tests.torture.report import Report
@@ -36,6 +37,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "feed": Feed,
     "fresh-reads": FreshReads,
     "locks": Locks,
+    "random-commands": RandomCommands,
     "reads": Reads,
     "sick-host": SickHost,
 }
@@ -52,9 +54,9 @@ Tell = Callable[[str], None]
 
 def workload_of(options: Options) -> type[Workload]:
     if options.engine == "postgresql":
-        from tests.torture.postgresql_workload import FreshReadsOnPostgresql, OrmOnPostgresql  # it needs psycopg
+        from tests.torture import postgresql_workload  # it needs psycopg
 
-        return OrmOnPostgresql if options.workload == "orm" else FreshReadsOnPostgresql
+        return postgresql_workload.WORKLOADS[options.workload]
     return WORKLOADS[options.workload]
 
 
