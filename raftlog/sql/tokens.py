@@ -51,12 +51,22 @@ _POSTGRESQL: Final = re.compile(
 )
 _UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would turn ß into SS
 _NESTING: Final = {"(": 1, ")": -1}
+_LONG_TEXT: Final = 400  # characters
+_LONG_LIST: Final = re.compile(r"IN \((%s|\?)(?:, \1){50,}+\)")
 _COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 
 
 def nesting(word: str) -> int:
     """Return by how much a word changes the depth of parentheses."""
     return _NESTING.get(word, 0)
+
+
+def shorten_lists(sql: str) -> str:
+    """Return `sql` with only two placeholders in each long IN list, for an analysis that does not count parameters.
+
+    Django writes one for each value, so every length is a new text with thousands of tokens.
+    """
+    return _LONG_LIST.sub(r"IN (\1, \1)", sql) if len(sql) > _LONG_TEXT else sql
 
 
 def sqlite_tokens(sql: str) -> list[Token]:
@@ -143,8 +153,8 @@ class Words(Sequence[str]):
         return len(self._words)
 
     def __getitem__(self, position: int) -> str:  # type: ignore[override]  # no slices
-        """Return the keyword at this position, or "" if there is none or the position is past the end."""
-        return self._words[position] if position < len(self._words) else ""
+        """Return the keyword at this position, or "" if there is none or the position is outside the statement."""
+        return self._words[position] if 0 <= position < len(self._words) else ""
 
     def text(self, position: int) -> str:
         """Return the lowercase text of this token, quoted or not, or "" past the end."""
@@ -196,7 +206,8 @@ class Words(Sequence[str]):
             position += 2
         table = self.text(position)
         position += 3 if self[position + 1] == "AS" else 1
-        if self[position] != "(" or self[position + 1] in ("SELECT", "WITH", "VALUES"):
+        is_query = self[position + 1] in ("SELECT", "WITH", "VALUES") and self[position + 2] not in (",", ")")
+        if self[position] != "(" or is_query:
             return table, frozenset()
         end = self.behind_parentheses(position)
         return table, frozenset(self.text(column) for column in range(position + 1, end - 1, 2))

@@ -5,7 +5,7 @@ import pytest
 from raftlog.backends.sqlite3.sql import statements as sqlite
 from raftlog.client.retry import may_write
 from raftlog.sql.conditions import analyse
-from raftlog.sql.tokens import Words, postgresql_tokens, sqlite_tokens
+from raftlog.sql.tokens import Words, postgresql_tokens, shorten_lists, sqlite_tokens
 
 
 def kinds_and_texts(tokens):
@@ -124,3 +124,12 @@ def test_insert_target_names_the_table_and_its_columns():
 )
 def test_the_table_to_which_a_statement_writes_is_found(sql, table):
     assert Words(sqlite_tokens(sql)).write_target() == table
+
+
+@pytest.mark.parametrize("placeholder", ["%s", "?"])
+def test_long_lists_of_any_length_have_the_same_short_text(placeholder):
+    def query(length):
+        return f"SELECT 1 FROM t WHERE a IN ({', '.join([placeholder] * length)}) AND b"
+
+    assert shorten_lists(query(5_000)) == shorten_lists(query(5_001)) == query(2)
+    assert shorten_lists(query(3)) == query(3)

@@ -15,7 +15,7 @@ from raftlog.backends.postgresql.sql.rewriting import is_rewritten
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
 from raftlog.sql.large_statements import may_be_large
 from raftlog.sql.statements import KINDS, StatementKind
-from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens
+from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens, shorten_lists
 
 MAX_NAME_BYTES: Final = 63
 _KINDS: Final = {
@@ -76,6 +76,7 @@ _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 _WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
 _CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
 _PINNING: Final = ("PREPARE", "DEALLOCATE", "DECLARE", "CLOSE", "DISCARD")
+_TWO_PHASE: Final = (("PREPARE", "TRANSACTION"), ("COMMIT", "PREPARED"), ("ROLLBACK", "PREPARED"))
 TWO_PHASE_REFUSAL: Final = (
     "a two-phase commit would be decided only on this host; use atomic(), whose transaction all hosts commit"
 )
@@ -127,8 +128,12 @@ class StatementInfo:
     has_control: bool = False  # the kind of one of them is in CONTROL
 
 
-@lru_cache(maxsize=4096)
 def describe(sql: str) -> StatementInfo:
+    return _describe(sql if ";" in sql else shorten_lists(sql))  # the parts of several statements must stay as they are
+
+
+@lru_cache(maxsize=4096)
+def _describe(sql: str) -> StatementInfo:
     tokens = postgresql_tokens(sql)
     parts = postgresql_statements(sql, tokens)
     if len(parts) > 1:
@@ -227,7 +232,7 @@ def _kind(word: str, words: Words) -> StatementKind:
     if kind in _GRAMMAR and not _GRAMMAR[kind].fullmatch(_phrase(words)):
         return StatementKind.OTHER
     if word in ("SELECT", "VALUES", "TABLE") and _may_select_into(words):
-        return StatementKind.SCHEMA if any(words[at] == "INTO" for at in words.at_top()) else StatementKind.CODE
+        return StatementKind.SCHEMA if any(_is_into(words, at) for at in words.at_top()) else StatementKind.CODE
     return kind
 
 
@@ -239,9 +244,13 @@ def _phrase(words: Words) -> str:
 def _may_select_into(words: Words) -> bool:
     """Whether a query has an INTO other than that of a common table expression which writes."""
     return any(
-        words[at] == "INTO" and not (at >= 2 and words[at - 2] == "(" and words[at - 1] in ("INSERT", "MERGE"))
+        _is_into(words, at) and not (words[at - 2] == "(" and words[at - 1] in ("INSERT", "MERGE"))
         for at in range(len(words))
     )
+
+
+def _is_into(words: Words, position: int) -> bool:
+    return words[position] == "INTO" and words[position - 1] not in (".", "AS")  # there it is a column's name
 
 
 def _explained(words: Words) -> Words:
@@ -264,7 +273,7 @@ def _runs_prepared(word: str, words: Words) -> bool:
 def _refusal(word: str, words: Words) -> str:
     """Return the reason for rejecting a statement, or "" if it is allowed."""
     changes_schema = word in ("CREATE", "ALTER", "DROP")
-    is_prepared = words[1] == "PREPARED" or (words[0] == "PREPARE" and words[1] == "TRANSACTION")
+    is_prepared = (words[0], words[1]) in _TWO_PHASE and words[2] not in ("AS", "(")  # or that is a statement's name
     reasons = (
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
         (word in ("GRANT", "REVOKE") and _grants_on_server(words), _OTHER_CONNECTION),

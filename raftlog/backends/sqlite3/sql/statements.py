@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from raftlog.sql.large_statements import may_be_large
 from raftlog.sql.statements import KINDS, StatementKind
-from raftlog.sql.tokens import Token, Words, sqlite_tokens, without_comments
+from raftlog.sql.tokens import Token, Words, shorten_lists, sqlite_tokens, without_comments
 
 _KINDS: Final = KINDS | {
     "SELECT": StatementKind.READ,
@@ -92,8 +92,9 @@ class StatementInfo:
         return self.writes | self.trigger_reads
 
 
-def describe(sql: str) -> StatementInfo:
+def describe(whole_sql: str) -> StatementInfo:
     """Analyse a statement. Raises ValueError, with the reason, if the statement is never allowed."""
+    sql = shorten_lists(whole_sql)
     tokens = sqlite_tokens(sql)
     words = Words(tokens)
     keyword_position = words.main_keyword()
@@ -109,7 +110,7 @@ def describe(sql: str) -> StatementInfo:
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     names_savepoint = kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
     return StatementInfo(
-        sql,
+        whole_sql,
         kind,
         word,
         has_second_table=has_second_table,
