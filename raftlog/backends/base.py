@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from functools import cache
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
@@ -16,7 +17,7 @@ from raftlog.client.in_command import in_command
 from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
 from raftlog.conf.aliases import is_second_alias
-from raftlog.exceptions.database import NotReplicable
+from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness
 
 
@@ -38,8 +39,11 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 
     def connect(self) -> None:
         forks.notice()
-        with staleness.local_reads():  # connecting must not wait for a leader
+        try:
             super().connect()
+        except ReadNotConfirmed:  # a receiver of connection_created has not finished, so the next use connects again
+            self.close()
+            raise
         if self.alias != NO_DB_ALIAS and not hasattr(self.connection, "interceptor"):
             unguarded, self.connection = self.connection, None
             unguarded.close()
@@ -48,6 +52,16 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
                 "replicated. Its get_connection_params() and get_new_connection() must call super()."
             )
         self._begin_work()
+
+    # Connecting must not wait for a leader. The receivers of connection_created are the project's, so they do.
+
+    def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
+        with staleness.local_reads():
+            return super().get_new_connection(conn_params)
+
+    def init_connection_state(self) -> None:
+        with staleness.local_reads():
+            super().init_connection_state()
 
     def close_if_unusable_or_obsolete(self) -> None:
         """Django calls this around each request, and task runners around each task (rule: fresh reads)."""

@@ -13,7 +13,7 @@ from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.write_set import Upkeep, WriteSet, encode_write_set
 from raftlog.client import effects, freshness
-from raftlog.client.freshness import ReadTables
+from raftlog.client.freshness import Freshness, ReadTables
 from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
@@ -67,22 +67,24 @@ class BaseTransaction(ABC):
 
     # Fresh reads
 
-    def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> None:
+    def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> Freshness:
         """Call this before a statement chooses its snapshot, without the host's write lock (rule: fresh reads).
 
-        Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
+        Returns which tables are fresh. Raises ReadNotConfirmed or, if the statement `writes`, TransactionNotProposed.
         """
         if self.starts_work and not freshness.allowed_staleness():
             self.starts_work = False
             self.read_ahead()
-        if self._is_fresh_by_lock() or freshness.is_fresh(self.log, read_tables):
-            return
+        known = Freshness.ALL_TABLES if self._is_fresh_by_lock() else freshness.check(self.log, read_tables)
+        if known is not Freshness.UNKNOWN:
+            return known
         try:
             self._wait_for_confirmation()
         except ReadNotConfirmed as error:
             if writes:
                 raise TransactionNotProposed(f"nothing was done: {error}") from error
             raise
+        return Freshness.ALL_TABLES
 
     def _is_fresh_by_lock(self) -> bool:
         """Return whether the connection holds a lock that guarantees that this host has applied every commit."""

@@ -8,6 +8,7 @@ Rules: fresh reads, read leases.
 
 from __future__ import annotations
 
+import enum
 import math
 from collections.abc import Callable, Iterable, Mapping
 
@@ -19,6 +20,14 @@ from raftlog.utils import staleness
 
 # Returns the marks of the tables that a statement may read. It is called only if some tables are marked.
 ReadTables = Callable[[Lease], int]
+
+
+class Freshness(enum.Enum):
+    """Which tables of this host's database have every earlier commit."""
+
+    UNKNOWN = "unknown"
+    READ_TABLES = "read tables"  # those of one statement, whose snapshot must therefore serve no other
+    ALL_TABLES = "all tables"
 
 
 def all_tables(lease: Lease) -> int:
@@ -38,14 +47,17 @@ def allowed_staleness() -> float:
     return staleness.allowed(limits().max_staleness)
 
 
-def is_fresh(log: TransactionLog, read_tables: ReadTables = all_tables) -> bool:
-    """Return whether a statement can run without wait(). Sends no message."""
+def check(log: TransactionLog, read_tables: ReadTables = all_tables) -> Freshness:
+    """Return what is known without wait(). Sends no message."""
     if allowed := allowed_staleness():
-        return allowed == math.inf  # with a finite limit, wait() renews its confirmation in the background
+        # With a finite limit, wait() renews its confirmation in the background.
+        return Freshness.ALL_TABLES if allowed == math.inf else Freshness.UNKNOWN
     lease = log.read_lease()
     if lease is None or lease.marks == EVERYTHING:
-        return False
-    return not (lease.marks and lease.marks & read_tables(lease))
+        return Freshness.UNKNOWN
+    if not lease.marks:
+        return Freshness.ALL_TABLES
+    return Freshness.UNKNOWN if lease.marks & read_tables(lease) else Freshness.READ_TABLES
 
 
 def wait(log: TransactionLog) -> None:

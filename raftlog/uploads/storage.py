@@ -246,7 +246,7 @@ def _is_test() -> bool:
 def _wait_until_fresh() -> None:
     """Rule: fresh reads."""
     log = log_for(propose.limits().alias)
-    if not (freshness.is_fresh(log, lambda lease: UPLOADS) or _is_test()):
+    if freshness.check(log, lambda lease: UPLOADS) is freshness.Freshness.UNKNOWN and not _is_test():
         freshness.wait(log)
 
 

@@ -37,3 +37,11 @@ def test_no_rule_is_cited_by_a_number():
     numbered = re.compile(r"\b[Rr]ules? \d")
     files = [path for directory in ("raftlog", "tests", "docs") for path in (ROOT / directory).rglob("*.[pm][yd]")]
     assert [str(path) for path in files if numbered.search(path.read_text())] == []
+
+
+def test_each_module_that_reads_locally_is_a_listed_exemption():
+    table = PAGE.read_text().partition("<!-- exemptions -->")[2].partition("\n\n")[0]
+    uses = re.compile(r"(?<!such as )local_reads\(\)|staleness\.enter\b")
+    package = ROOT / "raftlog"
+    found = {str(path.relative_to(package)) for path in package.rglob("*.py") if uses.search(path.read_text())}
+    assert found - set(re.findall(r"`(\S+\.py)`", table)) == {"utils/staleness.py"}

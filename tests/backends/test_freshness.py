@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from django.core.management.base import BaseCommand
 from django.db import OperationalError, close_old_connections, connection, connections, transaction
+from django.db.backends.signals import connection_created
 from django.db.migrations.loader import MigrationLoader
 from django.http import HttpResponse
 from django.test import Client, RequestFactory, override_settings
@@ -70,6 +71,27 @@ def test_without_a_lease_every_query_outside_a_transaction_waits(node):
     connection.close()
     connection.ensure_connection()
     assert node.reads == 2
+
+
+def test_a_receiver_of_connection_created_waits_for_its_queries_but_not_for_its_settings(node):
+    counts = []
+
+    def configure(connection, **_):
+        connection.cursor().execute("PRAGMA cache_size = 99" if connection.vendor == "sqlite" else "SET work_mem = 99")
+        assert node.reads == 0
+        counts.append(Note.objects.count())
+
+    connection.close()
+    connection_created.connect(configure)
+    try:
+        confirms, node.confirms = node.confirms, lambda: NO_LEADER
+        with pytest.raises(raftlog.ReadNotConfirmed):
+            connection.ensure_connection()
+        node.confirms, node.reads = confirms, 0
+        connection.ensure_connection()  # the first connection was not set up, so this is another
+    finally:
+        connection_created.disconnect(configure)
+    assert (counts, node.reads) == ([0], 1)
 
 
 def test_with_a_lease_no_query_waits_in_any_thread(node):

@@ -12,6 +12,7 @@ import pytest
 from django.db import connection, transaction
 
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
+from raftlog.backends.sqlite3.interceptor import MAX_ROWS_AHEAD
 from raftlog.raft.consensus.entries import TRANSACTION
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.table_marks import EVERYTHING
@@ -76,7 +77,12 @@ def waits(node, query, after):
 
 @pytest.mark.parametrize(
     "query",
-    ["SELECT 1", "SELECT * FROM cold", "SELECT upper('a'), count(*) FROM cold JOIN child ON child.id = cold.n"],
+    [
+        "SELECT 1",
+        "SELECT * FROM cold",
+        "SELECT upper('a'), count(*) FROM cold JOIN child ON child.id = cold.n",
+        "SELECT coalesce(a.n, 0), CAST(a.n AS varchar(9)) FROM (SELECT n, id FROM cold) a, child ORDER BY 1, 2",
+    ],
 )
 def test_a_query_of_other_tables_does_not_wait(node, query):
     assert not waits(node, query, after=WRITE_HOT)
@@ -126,6 +132,7 @@ def test_a_change_to_the_schema_marks_everything_and_may_turn_a_table_into_a_vie
         ("SELECT 1 IN counted", "INSERT INTO counted DEFAULT VALUES"),
         ("SELECT * FROM sqlite_sequence", "INSERT INTO counted DEFAULT VALUES"),
         ("PRAGMA foreign_key_check", WRITE_HOT),
+        ("SELECT * FROM cold, pragma_foreign_key_check", WRITE_HOT),
     ],
 )
 def test_sqlite_has_further_ways_to_read_a_table(node, query, write):
@@ -168,3 +175,36 @@ def test_with_an_operator_of_the_project_any_query_may_read_any_table(node):
         assert waits(node, "SELECT 1 >>> 2", after=WRITE_HOT)
     finally:
         run("DROP FUNCTION hotter CASCADE")
+
+
+@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+@pytest.mark.parametrize(
+    ("definition", "query"),
+    [
+        ("VIEW version AS SELECT * FROM hot", "SELECT * FROM cold, public.version"),
+        ("FUNCTION by_hand() RETURNS bigint IMMUTABLE LANGUAGE sql AS 'SELECT count(*) FROM hot'", "SELECT by_hand()"),
+    ],
+)
+def test_a_name_that_another_program_has_created_since_may_read_any_table(node, definition, query):
+    assert not waits(node, "SELECT * FROM cold", after=WRITE_HOT)
+    with postgresql.connect(connection.settings_dict) as other:
+        other.execute(f"CREATE {definition}")
+    run(query)
+    assert node.reads
+
+
+@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+def test_set_config_waits_for_the_tables_that_it_reads(node):
+    assert waits(node, "SELECT set_config('app.n', n::text, false) FROM hot", after=WRITE_HOT)
+    assert not waits(node, "SELECT set_config('app.n', '1', false)", after=WRITE_HOT)
+
+
+@pytest.mark.parametrize("node", ["sqlite"], indirect=True)
+@pytest.mark.parametrize(("rows", "keeps_snapshot"), [(MAX_ROWS_AHEAD, False), (MAX_ROWS_AHEAD + 1, True)])
+def test_a_result_keeps_its_snapshot_only_if_all_tables_are_fresh(node, rows, keeps_snapshot):
+    numbers = f"WITH RECURSIVE up (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM up WHERE n < {rows}) SELECT n FROM up"
+    run("DELETE FROM cold")
+    run(f"INSERT INTO cold (id) {numbers}")
+    assert waits(node, "SELECT * FROM cold", after=WRITE_HOT) == keeps_snapshot
+    assert len(run("SELECT * FROM cold")) == rows
+    run("DELETE FROM cold")

@@ -12,7 +12,7 @@ from raftlog.backends.sqlite3.locks.cluster_lock import NoClusterLock
 from raftlog.backends.sqlite3.schema.altering import Classification
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.client import freshness
-from raftlog.client.freshness import ReadTables
+from raftlog.client.freshness import Freshness, ReadTables
 
 
 class InlineTransaction(Transaction):
@@ -20,8 +20,9 @@ class InlineTransaction(Transaction):
 
     cluster_lock_class = NoClusterLock
 
-    def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> None:
-        """Do nothing, because every commit is in this database."""
+    def wait_until_fresh(self, read_tables: ReadTables = freshness.all_tables, *, writes: bool = False) -> Freshness:
+        """Every commit is in this database."""
+        return Freshness.ALL_TABLES
 
     def _watch_hosts_write_lock(self) -> None:
         """Do nothing, because no node is waiting for the lock."""

@@ -25,6 +25,7 @@ from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo, d
 from raftlog.backends.sqlite3.transaction import Transaction
 from raftlog.backends.sqlite3.writer import Writer
 from raftlog.backends.transaction import State
+from raftlog.client.freshness import Freshness
 from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.exceptions.database import NotReplicable
 from raftlog.raft.server.lease_page import Lease
@@ -32,6 +33,7 @@ from raftlog.raft.server.table_marks import EVERYTHING
 from raftlog.sql.statements import StatementKind
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
+MAX_ROWS_AHEAD: Final = 1_000  # a query with more rows keeps its snapshot, and so needs all tables to be fresh
 # raftlog carries out these statements itself, so it must also call the application's authorizer for them. Each has the
 # action and the first argument that SQLite would pass.
 _AUTHORIZER_ACTIONS: Final = {
@@ -79,14 +81,20 @@ class StatementInterceptor(ABC):
         elif kind is StatementKind.WRITE:
             self._write(cursor, [parameters], info, is_many=False)
         elif kind is StatementKind.EXPLAIN:
-            transaction.raise_if_dead()
-            with transaction.internal():
-                cursor.run(sql, parameters)
-                cursor.read_ahead()
+            self._explain(cursor, sql, parameters)
         elif kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK):
             self._begin_or_end(info)
         else:
             transaction.savepoint(kind, info.savepoint)
+
+    def _explain(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
+        transaction = self.transaction
+        transaction.raise_if_dead()
+        if transaction.state in (State.IDLE, State.BEGUN) and not self._is_in_node():
+            transaction.wait_until_fresh(lambda lease: 0)  # it reads only the schema, whose changes mark everything
+        with transaction.internal():
+            cursor.run(sql, parameters)
+            cursor.read_ahead()
 
     def _maintain(self, cursor: GuardedCursor, parameters: Parameters, info: StatementInfo) -> None:
         if self.transaction.connection.callbacks.authorizer is not None:
@@ -151,7 +159,9 @@ class StatementInterceptor(ABC):
         """Wrap a method of the connection that reads the database without a statement. It may read any table."""
         transaction = self.transaction
         with transaction.lock:
-            # Like any query, this one waits until the host is up to date, and resumes a paused transaction.
+            if transaction.state is State.IDLE:
+                transaction.wait_until_fresh()
+            # Like any query, this one opens a transaction's snapshot, and resumes a paused transaction.
             transaction.connection.execute("SELECT 1 FROM main.sqlite_master LIMIT 0").fetchall()
             with transaction.internal():
                 if transaction.state is not State.IDLE:
@@ -235,8 +245,16 @@ class ProposingInterceptor(StatementInterceptor):
             # SQLite's transaction must be open even for a PRAGMA, because Django expects `foreign_keys = OFF` to have
             # no effect in a transaction.
             transaction.open_snapshot()
-        else:
-            transaction.wait_until_fresh(partial(self._marks_of_query, info))
+        elif not info.is_of_connection and self._wait_for_tables_of(info) is Freshness.READ_TABLES:
+            # While a result is open, all queries read its snapshot, which may lack commits to their tables.
+            self._run_query(cursor, sql, parameters, info)
+            if cursor.read_ahead_within(MAX_ROWS_AHEAD):
+                return
+            transaction.wait_until_fresh()
+        self._run_query(cursor, sql, parameters, info)
+
+    def _run_query(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
+        transaction = self.transaction
         authorizer = transaction.authorizer
         authorizer.preparing = info
         failure = self._try_run(cursor, sql, parameters)
@@ -264,17 +282,21 @@ class ProposingInterceptor(StatementInterceptor):
         else:  # a query in autocommit mode is a transaction, at whose end SQLite resets PRAGMA defer_foreign_keys
             transaction.sqlite.defers_foreign_keys = False
 
+    def _wait_for_tables_of(self, info: StatementInfo) -> Freshness:
+        return self.transaction.wait_until_fresh(partial(self._marks_of_query, info))
+
     def _marks_of_query(self, info: StatementInfo, lease: Lease) -> int:
         """Return the tables that a query may read, as bits (raft/server/table_marks.py; rule: read leases).
 
-        A function of the application or of an extension may read any table.
+        A function of the application or of an extension may read any table, and so may a callback.
         """
         connection = self.transaction.connection
-        calls_code = connection.has_extensions or not connection.function_names.isdisjoint(info.names)
+        has_code = connection.has_extensions or connection.callbacks.has_any
+        calls_code = has_code or not connection.function_names.isdisjoint(info.names)
         if calls_code or info.kind is not StatementKind.READ:
             return EVERYTHING
         with self.transaction.internal():
-            return self._read_tables.marks(info.names)
+            return self._read_tables.marks(info.names, info.relations)
 
     def _try_run(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> sqlite3.Error | None:
         """Run the statement, and return its error instead of raising it."""

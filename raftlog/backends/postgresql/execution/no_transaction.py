@@ -52,8 +52,7 @@ def _prepare_local_query(transaction: Transaction, info: StatementInfo) -> bool:
         return False
     if info.names_read_only and info.word != "SHOW":  # it would see the mode of raftlog's own transaction
         return False
-    # Django sets a new connection's time zone like this, which must work even without a leader.
-    if info.may_change_settings and info.calls == {"set_config"}:
+    if info.sets_time_zone:  # it reads no table, and the checks below would cost each new connection a query
         return True
 
     local = transaction.local

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED
@@ -19,25 +19,36 @@ _EVERY_QUERY: Final = ""
 
 _SQL: Final = load_sql(__name__, is_replicated=IS_REPLICATED, every_query=_EVERY_QUERY)
 
-_marks_by_version: dict[int, dict[str, int]] = {}  # Lease.schema_version -> the marks of each name
+
+class _Names(NamedTuple):
+    """The names in one version of the schema."""
+
+    marks: dict[str, int]  # of the project's relations and code, and of the system's relations
+    built_in: frozenset[str]  # what else may stand before a parenthesis
+
+
+_names_by_version: dict[int, _Names] = {}  # by Lease.schema_version
 
 
 def marks_of_query(session: Session, info: StatementInfo, lease: Lease) -> int:
     """Return the marks of a query that is about to run in this host's `session`, outside a transaction."""
     if info.has_indirect_names:
         return EVERYTHING
-    marks_by_name = _marks_by_version.get(lease.schema_version)
-    if marks_by_name is None:
-        if len(_marks_by_version) >= MAX_SCHEMAS:
-            _marks_by_version.clear()
-        marks_by_name = _load(session)
-        _marks_by_version[lease.schema_version] = marks_by_name
-    return marks_by_name.get(_EVERY_QUERY) or marks_of_names(info.words, marks_by_name)
+    names = _names_by_version.get(lease.schema_version)
+    if names is None:
+        if len(_names_by_version) >= MAX_SCHEMAS:
+            _names_by_version.clear()
+        names = _names_by_version[lease.schema_version] = _load(session)
+    # Another program may have created a view or a function since, without an entry.
+    if not (info.relations - info.calls) | (info.calls - names.built_in) <= names.marks.keys():
+        return EVERYTHING
+    return names.marks.get(_EVERY_QUERY) or marks_of_names(info.words, names.marks)
 
 
-def _load(session: Session) -> dict[str, int]:
-    marks_by_name = {name: EVERYTHING for (name,) in query(session.cursor, _SQL["names_of_code"])}
+def _load(session: Session) -> _Names:
+    marks_by_name = {name: 0 for (name,) in query(session.cursor, _SQL["system_relations"])}
+    marks_by_name |= {name: EVERYTHING for (name,) in query(session.cursor, _SQL["names_of_code"])}
     for schema, name, is_plain in query(session.cursor, _SQL["relations"]):
         marks = mark_of(session.schema.name(schema, name)) if is_plain else EVERYTHING
         marks_by_name[name] = marks_by_name.get(name, 0) | marks  # the search path decides among equal names
-    return marks_by_name
+    return _Names(marks_by_name, frozenset(name for (name,) in query(session.cursor, _SQL["built_in"])))

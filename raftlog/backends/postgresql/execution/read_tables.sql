@@ -9,6 +9,24 @@ FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S');
 
+-- name: system_relations
+SELECT relname::text
+FROM pg_class
+WHERE oid < 16384 AND relkind IN ('r', 'v');
+
+-- name: built_in
+-- The functions, types and keywords of PostgreSQL itself. Those that run a query are among the names of code too.
+SELECT proname::text
+FROM pg_proc
+WHERE oid < 16384
+UNION
+SELECT typname
+FROM pg_type
+WHERE oid < 16384
+UNION
+SELECT word
+FROM pg_get_keywords();
+
 -- name: names_of_code
 -- The names through which a query may run code that reads any table: the project's functions and domains, and the
 -- built-in functions that run a query. A function behind an operator or a cast has no name in the text.

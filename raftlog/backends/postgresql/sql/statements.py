@@ -14,6 +14,7 @@ from raftlog.backends.postgresql.sql import session_effects
 from raftlog.backends.postgresql.sql.rewriting import is_rewritten
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
 from raftlog.sql.large_statements import may_be_large
+from raftlog.sql.relations import relation_positions
 from raftlog.sql.statements import KINDS, StatementKind
 from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens, shorten_lists
 
@@ -72,6 +73,7 @@ _NO_CODE: Final = frozenset(
         "WHERE",
     )
 )
+_SET_TIME_ZONE: Final = "SELECT set_config('TimeZone', %s, false)"
 _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 _WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
 _CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
@@ -109,6 +111,7 @@ class StatementInfo:
     inserts_into: tuple[str, frozenset[str]] | None = None
     names_in_values: bool = False  # it sets or reads a setting, perhaps with a name from its parameters
     may_change_settings: bool = False  # it may change a setting
+    sets_time_zone: bool = False  # it is the statement with which Django sets a connection's time zone
     is_local: bool = False  # that setting ends with the transaction
     effects: SessionEffects = NO_EFFECTS  # of its own text
     names_in_code: frozenset[str] = frozenset()  # like `words`, for the body of a DO
@@ -120,6 +123,7 @@ class StatementInfo:
     savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in quotes
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
     words: frozenset[str] = frozenset()
+    relations: frozenset[str] = frozenset()  # those of a query's `words` that are in the place of a table
     has_indirect_names: bool = False  # PostgreSQL may truncate or otherwise change a name, so that `words` lacks it
     # Names before a parenthesis, which may be functions, excluding the most common ones.
     calls: frozenset[str] = frozenset()
@@ -167,6 +171,7 @@ def _describe(sql: str) -> StatementInfo:
         inserts_into=words.insert_target() if word == "INSERT" else None,
         names_in_values=_may_name_setting_in_parameter(words),
         may_change_settings=kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
+        sets_time_zone=sql == _SET_TIME_ZONE,
         effects=effects,
         names_in_code=frozenset(session_effects.names_in(sql) if word == "DO" else ()),
         is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
@@ -177,6 +182,9 @@ def _describe(sql: str) -> StatementInfo:
         is_concurrent=_concurrently(words) >= 0,
         savepoint=_last_name(sql, words) if kind in _SAVEPOINTS else "",
         words=frozenset(names.values()),
+        relations=frozenset(
+            names.get(at, "?") for at in (relation_positions(words) if kind is StatementKind.READ else ())
+        ),
         has_indirect_names=any(_is_indirect(sql, tokens[position]) for position in names),
         calls=frozenset(
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE

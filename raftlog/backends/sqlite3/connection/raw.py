@@ -138,6 +138,17 @@ class GuardedCursor(sqlite3.Cursor):
             with contextlib.suppress(sqlite3.ProgrammingError):  # the cursor is closed, and pins nothing
                 self._rows = iter(self._with_text_factory(super().fetchall))
 
+    def read_ahead_within(self, max_rows: int) -> bool:
+        """Like read_ahead(). If the result has more than `max_rows` rows, discard it and return False."""
+        if self._rows is not None:
+            return True
+        rows = self._with_text_factory(super().fetchmany, max_rows + 1)
+        if len(rows) > max_rows:
+            super().execute("PRAGMA raftlog_discarded")  # an unknown PRAGMA does nothing, but ends the last statement
+            return False
+        self._rows = iter(rows)
+        return True
+
     def fail_fetches(self, error: Exception) -> None:
         """Make further fetches raise `error`, so that an interrupted result is not mistaken for a complete one."""
         if self._rows is None:

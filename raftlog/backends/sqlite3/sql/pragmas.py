@@ -28,6 +28,23 @@ _FIXED: Final[dict[str, tuple[str, ...]]] = {
 # the statement PRAGMA optimize, so only its other forms get here.
 _SKIPPED_SETTINGS: Final = ("auto_vacuum", "page_size", "recursive_triggers")
 _SKIPPED_ACTIONS: Final = ("incremental_vacuum", "optimize")
+# These read no rows and no schema, so they need not wait for the leader. Projects set them on each new connection.
+OF_CONNECTION: Final = frozenset(
+    (
+        "analysis_limit",
+        "busy_timeout",
+        "cache_size",
+        "case_sensitive_like",
+        "foreign_keys",
+        "journal_mode",
+        "journal_size_limit",
+        "mmap_size",
+        "secure_delete",
+        "synchronous",
+        "temp_store",
+        "wal_autocheckpoint",
+    )
+)
 
 
 def refusal(name: str, value: str | None) -> str:

@@ -13,7 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.sql.large_statements import may_be_large
+from raftlog.sql.relations import relation_positions
 from raftlog.sql.statements import KINDS, StatementKind
 from raftlog.sql.tokens import Token, Words, shorten_lists, sqlite_tokens, without_comments
 
@@ -47,12 +49,14 @@ class StatementInfo:
     has_second_table: bool  # through SELECT, WITH, UPDATE … FROM or `x IN table`
     adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
     names: frozenset[str] = frozenset()  # all words of a query in lower case. A string can name a table too
+    relations: frozenset[str] = frozenset()  # those of `names` that are in the place of a table
     reads: set[str] = field(default_factory=set)
     writes: set[str] = field(default_factory=set)
     # Tables that the project's triggers read or write, and the virtual table that the statement writes to.
     trigger_reads: set[str] = field(default_factory=set)
     prepared: bool = False  # whether SQLite has called the authorizer
     sets_sequence: bool = False  # it names sqlite_sequence
+    is_of_connection: bool = False  # a PRAGMA that reads nothing from the database
     sets_temp_store: bool = False  # PRAGMA temp_store or temp_store_directory, with a value
     replaces: bool = False  # REPLACE, OR REPLACE
     target: str = ""  # the table that it writes to, in lower case
@@ -115,6 +119,7 @@ def describe(whole_sql: str) -> StatementInfo:
         word,
         has_second_table=has_second_table,
         names=frozenset(token.text.lower() for token in tokens) if kind is StatementKind.READ else frozenset(),
+        relations=frozenset(map(words.text, relation_positions(words) if kind is StatementKind.READ else ())),
         replaces="REPLACE" in (word, clause),
         target=words.write_target() if kind is StatementKind.WRITE else "",
         is_immediate=kind is StatementKind.BEGIN and words[keyword_position + 1] in ("IMMEDIATE", "EXCLUSIVE"),
@@ -124,6 +129,7 @@ def describe(whole_sql: str) -> StatementInfo:
         adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
         joins=kind is StatementKind.READ and (has_second_table or words.has(("JOIN",))),
         sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
+        is_of_connection=word == "PRAGMA" and words.text(3 if words[2] == "." else 1) in pragmas.OF_CONNECTION,
         sets_temp_store=word == "PRAGMA" and bool(re.search(_SETS_TEMP_STORE, without_comments(sql, tokens))),
         savepoint=_last_name(sql, tokens) if names_savepoint else "",
         has_references=kind is not StatementKind.WRITE and words.has(("REFERENCES",)),

@@ -1,0 +1,34 @@
+"""A host whose applier is held back gives no stale answer, whichever way it is read (rule: fresh reads)."""
+
+import select
+
+import pytest
+
+from tests.processes.gate import OPEN, WAITS
+from tests.processes.shelf.holder import Application
+from tests.processes.test_rejected_entries import running, site
+from tests.waiting import wait_until
+
+__all__ = ["running", "site"]
+pytestmark = pytest.mark.processes
+
+MANY_ROWS = "WITH RECURSIVE up (n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM up WHERE n < 3000) SELECT n, '' FROM up"
+HELD_FOR = 0.1  # seconds in which a read that does not wait would have answered
+
+
+def test_every_way_to_read_waits_for_a_commit_that_its_host_has_not_applied(site):
+    site.cluster["a"].manage("raft", "transfer", "a")
+    site.cluster["a"].shell(f'from tests.processes.gate.views import run\nrun("INSERT INTO ungated {MANY_ROWS}")')
+    found = {}
+    with Application(site.cluster["b"], "tests.processes.gate.reader") as reader:
+        for number, way in enumerate(reader.run("list(WAYS)")):
+            name = f"row_{number}_"
+            wait_until(lambda: reader.run("has_lease()") is True, "b holds a lease")
+            site.set_gate("b", WAITS)
+            assert site.write("a", "transaction", name) == "ok"
+            assert reader.run(f"read({way!r}, {name!r})") == "reading"
+            select.select([reader.process.stdout], [], [], HELD_FOR)
+            site.set_gate("b", OPEN)
+            found[way] = reader.answer()
+    assert len(found) > 15
+    assert {way: answer for way, answer in found.items() if answer is not True} == {}
