@@ -185,11 +185,12 @@ def notice_leases() -> None:
     """Tell each reader whether its last statement ran without asking the node."""
     from raftlog.client import freshness
 
-    def is_fresh(*arguments: Any) -> bool:
-        answer = Reader.current.is_by_lease = original(*arguments)
+    def check(*arguments: Any) -> freshness.Freshness:
+        answer = original(*arguments)
+        Reader.current.is_by_lease = answer is not freshness.Freshness.UNKNOWN
         return answer
 
-    original, freshness.is_fresh = freshness.is_fresh, is_fresh  # type: ignore[assignment]
+    original, freshness.check = freshness.check, check  # type: ignore[assignment]
 
 
 def run(work: Work, stopping: Callable[[], bool]) -> None:
