@@ -8,10 +8,8 @@ The command fails if a timing is above its limit.
 from __future__ import annotations
 
 import argparse
-import json
 import logging
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -23,6 +21,7 @@ from benchmarks.nodes import SETTINGS
 from raftlog.raft.consensus.messages import RequestVote
 from raftlog.raft.transport.handshake import Identity
 from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
+from tests.raft.transport.conftest import EchoNode
 
 ROUNDS = 500
 SECRET = "secret key of benchmarks"
@@ -33,14 +32,11 @@ START_LIMIT = 1.0  # seconds of CPU time
 @contextmanager
 def echo_node() -> Iterator[str]:
     """Run the transport's consumers in a process that answers each message at once, and yield its address."""
-    options = json.dumps({"node_id": "b", "cluster": "bench", "secret_keys": [SECRET]})
-    command = [sys.executable, "-m", "tests.raft.transport.echo_node", options]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        try:
-            yield f"ws://127.0.0.1:{json.loads(process.stdout.readline())['port']}"
-        finally:
-            process.kill()
+    node = EchoNode(node_id="b", cluster="bench", secret_keys=[SECRET])
+    try:
+        yield node.address()
+    finally:
+        node.stop()
 
 
 def message_seconds() -> float:
