@@ -143,14 +143,14 @@ async def lonely(scenes: Scenes) -> None:
     with scenes.nobody_else_pays():
         old = await write_alone(scenes)
         written = room.seen[old]["last"]
-    scenes.say("These payments were never confirmed, because one node is not a majority.")
+    scenes.say("These notes were never confirmed, because one node is not a majority.")
     await room.until(lambda: room.leader not in ("", old))
     await room.until(lambda: room.committed > written)
     scenes.say(f"The others have different entries at the same positions. Now {old} comes back.")
     await scenes.read()
     room.bring_back(old)
     await scenes.caught_up(old)
-    scenes.say(f"{old} now has the same log as the others. Its unconfirmed payments have to be retried.")
+    scenes.say(f"{old} now has the same log as the others. The unconfirmed notes have to be sent again.")
 
 
 async def write_alone(scenes: Scenes) -> str:
@@ -163,14 +163,14 @@ async def write_alone(scenes: Scenes) -> str:
         scenes.say(f"{old} leads. Its network fails, but it doesn't know that yet.")
         end = room.seen[old]["last"] + 3
         room.cut(old)
-        paying = asyncio.create_task(scenes.visitors.pay_many(old, 3, timeout=3))
-        while room.seen[old]["last"] < end and not paying.done():
+        writing = asyncio.create_task(room.pay(old, "note", [{"text": "Thank you!"}] * 3, timeout=3))
+        while room.seen[old]["last"] < end and not writing.done():
             await scenes.read(0.05)
         if room.seen[old]["last"] >= end:
-            scenes.say(f"Three people pay at {old}. It stores the payments, but no other node responds.")
-            await paying
+            scenes.say(f"Three people leave a note at {old}. It stores the notes, but no other node responds.")
+            await writing
             return old
-        scenes.say(f"{old} noticed before anyone paid. Trying again.")
+        scenes.say(f"{old} noticed before anyone wrote. Trying again.")
         await scenes.all_up()
 
 

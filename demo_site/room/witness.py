@@ -5,6 +5,7 @@ Both use JSON datagrams between Unix sockets in one directory, so no process has
 
 import asyncio
 import json
+import math
 import os
 import socket
 import threading
@@ -13,10 +14,10 @@ from pathlib import Path
 from typing import Any
 
 from django.conf import settings
-from django.db import OperationalError
+from django.db import OperationalError, connection
 
 from demo_site.room.held import WAITS, HeldChannel, Pace
-from raftlog import RaftlogError
+from raftlog import RaftlogError, max_staleness
 from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
 from raftlog.exceptions import NotProposed
@@ -82,17 +83,20 @@ class Witness(threading.Thread):
         task.add_done_callback(self._tasks.discard)
 
     async def _pay(self, number: int, name: str, arguments: dict[str, Any], timeout: float) -> None:
-        """Propose a command of the bank, as a view of the site would."""
+        """Propose a command of the bank, or add a note, as a view of the site would."""
         from demo_site.bank import commands
 
         try:
-            await getattr(commands, name).with_options(timeout=timeout).apropose(**arguments)
+            if name == "note":
+                await asyncio.wait_for(asyncio.to_thread(add_note, **arguments), timeout)
+            else:
+                await getattr(commands, name).with_options(timeout=timeout).apropose(**arguments)
             answer = "done"
         except NotProposed:
             answer = "refused"  # nothing was done, and nothing will be
         except commands.NotEnoughMoney:
             answer = "too little money"
-        except (RaftlogError, OperationalError) as error:
+        except (RaftlogError, OperationalError, TimeoutError) as error:
             answer = f"{type(error).__name__}: {error}"
         self._answers.append([number, answer])
 
@@ -129,10 +133,24 @@ class Witness(threading.Thread):
         state = node.service.state
         with state.monitor:
             batch = newest_entries(state.raft.log, self._described)
+        items = describe(batch, lambda table, digest: None, ALL_VALUES) if batch else ()
+        by_index = {item["index"]: item for item in items}  # an entry with several calls shows its last
         return [
-            [entry["index"], entry["term"], entry.get("command", entry["kind"]), entry.get("arguments") or {}]
-            for entry in (describe(batch, lambda table, digest: None, ALL_VALUES) if batch else ())
+            [index, item["term"], item.get("command", item["kind"]), item.get("arguments") or {}]
+            for index, item in by_index.items()
         ]
+
+
+def add_note(text: str) -> None:
+    """A simple insert goes straight into a leader's log, whereas a command first waits for the write lock."""
+    from demo_site.bank.models import Account, Note
+
+    with max_staleness(math.inf):  # a leader that is cut off cannot confirm a read
+        account = Account.objects.earliest("pk")
+    try:
+        Note.objects.create(account=account, text=text)
+    finally:
+        connection.close()
 
 
 def newest_entries(log: RaftLog, after: int) -> EntryBatch | None:
@@ -142,7 +160,7 @@ def newest_entries(log: RaftLog, after: int) -> EntryBatch | None:
 
 
 async def open_session() -> None:
-    """Open this process's session early, so that a payment at a partitioned node goes straight into its log."""
+    """Open this process's session early, so that a note at a partitioned node goes straight into its log."""
     while True:
         try:
             await asyncio.to_thread(current_session().open, 60.0)
