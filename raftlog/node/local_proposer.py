@@ -39,6 +39,8 @@ def local_proposer() -> Proposer:
             _host = HostProposer(load_settings())
             _host.may_become_node = _may_become_node
             reporter.has_node, reporter.send = _host.has_raft_run, _host.report_waits
+            if reporter.current:  # the process's first wait has begun before the reporter knew of a node
+                reporter.start()
             atexit.register(_host.leave)
             atexit.register(_report_at_exit)
             atexit.register(hook_threads.wait, _host.settings.proposal_timeout)  # this runs first: hooks need the node
