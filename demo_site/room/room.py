@@ -187,7 +187,7 @@ class Room:
         self.story.replaced(node_id, seen, after)
 
     async def pay(self, node_id: str, command: str, payments: list[dict[str, Any]], timeout: float) -> list[str]:
-        """Have a node propose a command of the bank for each payment. Returns its answers: see Witness."""
+        """Have a node run this command of the bank, or "note", for each payment. Returns its answers: see Witness."""
         loop = asyncio.get_running_loop()
         asked = {next(self._numbers): loop.create_future() for _ in payments}
         self._asked |= asked

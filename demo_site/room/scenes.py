@@ -11,7 +11,8 @@ from typing import NamedTuple
 from demo_site.room.room import Room
 from demo_site.room.visitors import Visitors
 
-MISSED = 2_400  # payments that a server misses while it is away
+NOTE = {"text": "Thank you!"}
+MISSED = 2_400  # entries that a server misses while it is away
 AT_ONCE = 150  # how many of those are in flight at a time
 READING = 2.5  # seconds to read a sentence before the next action
 
@@ -53,7 +54,7 @@ class Scenes:
                 "The network splits", "Only the side with a majority can write, so the data never diverges.", split
             ),
             "behind": Scene(
-                "A node catches up", f"It receives the {MISSED:,} payments that it missed, in order.", behind
+                "A node catches up", f"It receives the {MISSED:,} entries that it missed, in order.", behind
             ),
         }
         room.view.show("scenes", [[name, scene.title, scene.point] for name, scene in self.scenes.items()])
@@ -163,7 +164,7 @@ async def write_alone(scenes: Scenes) -> str:
         scenes.say(f"{old} leads. Its network fails, but it doesn't know that yet.")
         end = room.seen[old]["last"] + 3
         room.cut(old)
-        writing = asyncio.create_task(room.pay(old, "note", [{"text": "Thank you!"}] * 3, timeout=3))
+        writing = asyncio.create_task(room.pay(old, "note", [NOTE] * 3, timeout=3))
         while room.seen[old]["last"] < end and not writing.done():
             await scenes.read(0.05)
         if room.seen[old]["last"] >= end:
@@ -218,12 +219,13 @@ async def split(scenes: Scenes) -> None:
 async def behind(scenes: Scenes) -> None:
     room = scenes.room
     away = next(each for each in reversed(room.seen) if each != room.leader)
-    scenes.say(f"{away} is killed. The others process {MISSED:,} payments as fast as they can.")
+    scenes.say(f"{away} is killed. The others store {MISSED:,} notes as fast as they can.")
     room.kill(away)
     with scenes.nobody_else_pays():
         room.set_pace("live")
         while room.behind(away) < MISSED:
-            await scenes.visitors.pay_in_many(await room.some_leader(), [100] * AT_ONCE)
+            # Each note is an entry, whereas many calls of a command would share one.
+            await room.pay(await room.some_leader(), "note", [NOTE] * AT_ONCE, timeout=60)
         room.set_pace("slow")
         scenes.say(f"{away} is {room.behind(away):,} entries behind. It restarts and reports its last entry.")
         await scenes.read()

@@ -81,7 +81,7 @@ class Visitors:
         return await self._pay_all(node_id, "transfer", [self.transfer() for _ in range(count)], timeout)
 
     async def pay_in_many(self, node_id: str, amounts: list[int]) -> list[str]:
-        """Deposit these amounts for each person in turn, which is cheaper than a transfer."""
+        """Deposit these amounts for each person in turn."""
         payments = [{"name": name, "amount": amount} for name, amount in zip(itertools.cycle(PEOPLE), amounts)]
         return await self._pay_all(node_id, "pay_in", payments, 60.0)
 
