@@ -18,7 +18,7 @@ PACE = 0.05  # seconds between two writes of a thread, which leave the nodes tim
 
 
 def run(write, ends, stopped):
-    from django.db import OperationalError, close_old_connections
+    from django.db import close_old_connections
 
     prefix = f"{write.__name__} {uuid.uuid4().hex[:8]}"
     for number in itertools.count():
@@ -31,8 +31,7 @@ def run(write, ends, stopped):
         except OutcomeUnknown:
             ends[reference] = "unknown"
         except Exception as error:  # noqa: BLE001  (the test judges it)
-            is_failover = isinstance(error, OperationalError) and write.__name__ == "create_item"
-            ends[reference] = "unknown" if is_failover else f"{type(error).__name__}: {error}"
+            ends[reference] = f"{type(error).__name__}: {error}"
         close_old_connections()
         if stopped.wait(PACE):
             return
