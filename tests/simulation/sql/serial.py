@@ -143,7 +143,8 @@ class _Check:
         """9. A query of a table that has changed since `before` must wait for this entry, even on a holder."""
         tables = ReadTables(self.connection.cursor())
         for name in [name for name, rows in before.items() if name and rows != rows_of(self.connection, name)]:
-            if not self.workload.marks_of_transaction(entry.payload) & tables.marks(frozenset({name})):
+            names = frozenset({name})
+            if not self.workload.marks_of_transaction(entry.payload) & tables.marks(names, relations=names):
                 text = f"entry {entry.index} changes {name}, and does not mark it:\n{attempt.text()}"
                 raise Violation("an entry marks its tables", text)
 

@@ -39,8 +39,10 @@ def marks_of_query(session: Session, info: StatementInfo, lease: Lease) -> int:
         if len(_names_by_version) >= MAX_SCHEMAS:
             _names_by_version.clear()
         names = _names_by_version[lease.schema_version] = _load(session)
+    relations = info.relations - info.calls  # a function in FROM is among both
+    functions = info.calls - names.built_in
     # Another program may have created a view or a function since, without an entry.
-    if not (info.relations - info.calls) | (info.calls - names.built_in) <= names.marks.keys():
+    if any(name not in names.marks for name in relations | functions):
         return EVERYTHING
     return names.marks.get(_EVERY_QUERY) or marks_of_names(info.words, names.marks)
 

@@ -24,7 +24,7 @@ class ReadTables:
         self._schema_version = -1
         self._marks_by_name: dict[str, int] = {}
 
-    def marks(self, names: frozenset[str], relations: frozenset[str] = frozenset()) -> int:
+    def marks(self, names: frozenset[str], relations: frozenset[str]) -> int:
         """Return the tables that a query may read, as bits (table_marks.py). The arguments are its StatementInfo's."""
         [(version,)] = self._cursor.execute("PRAGMA schema_version").fetchall()
         if version != self._schema_version:
