@@ -2,5 +2,7 @@
 
 from benchmarks.site.settings import *  # noqa: F403
 from benchmarks.site.settings import INSTALLED_APPS
+from tests.torture.disk_faults import meet_faults
 
 INSTALLED_APPS = [*INSTALLED_APPS, "benchmarks.log_only"]
+meet_faults()  # only if benchmarks.slow_follower asks for it

@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponseBase
 from raftlog.admin.diagram import picture
 from raftlog.admin.pages import render, report_of_cluster
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import primary_sentence, sentence, write_lock_sentence
+from raftlog.operations.status.status import lease_sentence, primary_sentence, sentence, write_lock_sentence
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -23,6 +23,7 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
         "sentence": sentence(report),
         "primary": primary_sentence(report),
         "write_lock": write_lock_sentence(report),
+        "leases": lease_sentence(report),
         "picture": picture(report),
         **colours(report),
     }

@@ -125,6 +125,9 @@ def of_cluster(report: ClusterReport) -> Iterator[Metric]:
     yield GaugeMetricFamily("raftlog_voters_up", "Voters that are reachable and healthy.", report.voters_up)
     found = {(each["name"], each["node_id"]): 1 for each in report.conditions}
     yield _gauges("raftlog_condition", "1 for each condition that `raft status` reports.", ["condition", "peer"], found)
+    leases = {(row.node_id, row.lease): 1 for row in report.members if row.lease}
+    text = "1 for the state of each member's read lease: held, or the reason why it is not."
+    yield _gauges("raftlog_read_lease", text, ["peer", "state"], leases)
 
 
 def _labelled(kind: Any, name: str, text: str, labels: list[str], values: Mapping[Any, float | None]) -> Metric:

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from raftlog.apply.state_machine import DatabaseStateMachine
-from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.operations.status.report import MemberStatus, NodeStatus, WithheldLease
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.consensus.read_leases import holds_lease
+from raftlog.raft.consensus.read_leases import LeaseState, follower_lease_state, holds_lease, own_lease_state
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import LockRequest
 from raftlog.raft.server.consensus_state import ConsensusState
@@ -130,6 +130,13 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
     heard_at = max(state.arrivals.get(node_id, -math.inf), progress.acked_at if progress else -math.inf)
     clock_errors = raft.leadership.clock_errors if raft.leadership else {}
     wrong_clocks = raft.leadership.wrong_clocks if raft.leadership else ()
+    lease = withheld = None
+    if is_own:
+        lease = own_lease_state(raft, now)
+    elif progress:
+        lease = follower_lease_state(raft, node_id, now)
+        if lease is LeaseState.SLOW:
+            withheld = WithheldLease(progress.delays.withheld_because, round(progress.delays.withheld_until - now, 1))
     return MemberStatus(
         address=server.address,
         incarnation=server.incarnation,
@@ -146,4 +153,6 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         match_index=progress.match_index if progress else None,
         next_index=progress.next_index if progress else None,
         lag=raft.log.last_index - progress.match_index if progress else None,
+        lease=lease.value if lease else "",
+        lease_withheld=withheld,
     )

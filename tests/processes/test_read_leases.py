@@ -51,7 +51,7 @@ def cluster(request, tmp_path_factory):
 
 
 def wait_for_lease(shell):
-    """A busy machine may cost a host its lease for a while, so this asks for one series of pages without a message."""
+    """A busy machine may cost a host its lease now and then, so this asks for one series of pages without a message."""
     wait_until(lambda: shell("result = messages_for_pages(20)") == 0, "20 pages without a message", timeout=90)
 
 
@@ -76,3 +76,22 @@ def test_a_holder_whose_node_is_stopped_delays_a_commit_until_its_lease_has_ende
     finally:
         holder.resume()
     assert reader(GROUPS) == writer(GROUPS)
+
+
+def test_a_follower_that_freezes_repeatedly_loses_its_lease_and_the_status_says_why(cluster):
+    leader, follower = cluster.leader, cluster.followers[1]
+    reader, writer = cluster.shells[follower.node_id], cluster.shells[leader.node_id]
+
+    def is_withheld():
+        return leader.status()["members"][follower.node_id]["lease"] == "slow"
+
+    for number in range(2):
+        wait_until(lambda: is_withheld() or reader("result = messages_for_pages(20)") == 0, "a lease", timeout=90)
+        follower.pause()
+        try:
+            assert writer(f"Group.objects.create(name='freeze {number}')") is None
+        finally:
+            follower.resume()
+        assert reader(GROUPS) == writer(GROUPS)
+    wait_until(is_withheld, "the lease is withheld")
+    assert f"No read lease on {follower.node_id}, because it " in " ".join(leader.manage("raft", "status").split())

@@ -153,6 +153,7 @@ def draw_profile(rng: random.Random, fault_names: list[str]) -> Profile:
         heartbeat_interval=heartbeat_interval,
         commit_delay=0.0 if heartbeat_interval == 0.15 else 0.005,
         batch_delay=0.01 if heartbeat_interval == 0.25 else 0.0,
+        lease_backoff=1.0,  # or most of a run would have no holders
         max_append_bytes=rng.choice((200, 1000, 256 * 1024)),
         max_append_entries=rng.choice((2, 8, 8192)),
         max_inflight_messages=rng.choice((1, 3, 64)),

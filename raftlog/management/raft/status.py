@@ -10,6 +10,8 @@ Cluster page shows the same information, and --json includes it as "conditions".
 On PostgreSQL, a line names the primary, whose server runs all transactions ("primary" in --json). Each node
 keeps checking that it can commit there, and reports it if it cannot.
 
+Another line names the hosts that hold a read lease, and says why the others do not ("lease" of each member in --json).
+
 With BACKUP_STORAGE or wss://, the newest backup and the first certificate to expire are shown too ("last_backup" and
 "first_expiry" in --json, with Unix times).
 
@@ -60,6 +62,7 @@ from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.operations.status.status import (
     collect,
     feature_sentence,
+    lease_sentence,
     milliseconds,
     primary_sentence,
     role_word,
@@ -108,7 +111,7 @@ def rendered(report: ClusterReport) -> RenderableType:
     summary = " ".join(filter(None, [sentence(report), report.health, write_lock_sentence(report)]))
     shown = Foldable(columns, [list(row.values()) for row in rows], at=columns.index("trip"))
     dates = date_sentences(report, clock.wall_microseconds() / 1e6)
-    sentences = [primary_sentence(report), feature_sentence(report), *dates]
+    sentences = [primary_sentence(report), lease_sentence(report), feature_sentence(report), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
 

@@ -16,6 +16,13 @@ UNKNOWN: Final = "unknown"
 Section = dict[str, Any]
 
 
+class WithheldLease(Struct):
+    """Why the leader gives a slow follower no read lease, and for how much longer if the follower keeps up."""
+
+    reason: str = ""
+    seconds: float = 0.0
+
+
 class MemberStatus(Struct, kw_only=True):
     """A member as one node sees it. Values that only a leader knows are None on other nodes."""
 
@@ -36,6 +43,8 @@ class MemberStatus(Struct, kw_only=True):
     match_index: int | None = None
     next_index: int | None = None
     lag: int | None = None
+    lease: str = ""  # a LeaseState (raft/consensus/read_leases.py), or "" if this node cannot tell
+    lease_withheld: WithheldLease | None = None
 
 
 class CommitFailure(Struct):
@@ -156,6 +165,8 @@ class MemberReport(SelfReported, kw_only=True):
     clock_error: float | None = None
     has_wrong_clock: bool = False
     lag: int | None = None
+    lease: str = ""
+    lease_withheld: WithheldLease | None = None
     kind: str = ""
     priority: int | None = None
     runs: list[str] = []

@@ -25,6 +25,7 @@ from raftlog.operations.status.report import (
     SelfReported,
 )
 from raftlog.raft.consensus.configuration import configuration_as_data
+from raftlog.raft.consensus.read_leases import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
 from raftlog.utils import clock
@@ -33,6 +34,13 @@ from raftlog.utils.program import reword
 HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
+
+WHY_NO_LEASE: Final[dict[str, str]] = {
+    LeaseState.DISABLED: 'RAFTLOG["LEASES"] is off there, on the leader or on a majority',
+    LeaseState.IDLE: "no application is reading there",
+    LeaseState.BEHIND: "the log or the database there is not up to date",
+    LeaseState.SUSPENDED: "the leader or the membership is changing",
+}
 
 # (address of a member or None for the local node) -> its status. Raises RaftlogError, OSError.
 Ask = Callable[[str | None], NodeStatus]
@@ -243,6 +251,8 @@ def _row(
         clock_error=seen_by_leader.clock_error,
         has_wrong_clock=seen_by_leader.has_wrong_clock,
         lag=seen_by_leader.lag,
+        lease=_lease_of(node_id, status, seen_by_leader),
+        lease_withheld=seen_by_leader.lease_withheld,
         kind=kind_of(node_id, newest.configuration),
         priority=member.priority if member.address else None,
         runs=next((each.runs for each in seen_by_others if each.runs), []),
@@ -257,6 +267,12 @@ def _row(
         backlog=max(0, status.commit_index - status.last_applied),
         log_bytes=((status.snapshots or {}).get("compaction") or {}).get("log_bytes"),
     )
+
+
+def _lease_of(node_id: str, status: NodeStatus | None, seen_by_leader: MemberStatus) -> str:
+    """A member knows best whether it has or wants a lease. Only the leader knows why it has granted none."""
+    own = status.members.get(node_id, MemberStatus()).lease if status else ""
+    return seen_by_leader.lease if seen_by_leader.lease_withheld else own or seen_by_leader.lease
 
 
 def milliseconds(seconds: float | None) -> str | None:
@@ -339,6 +355,25 @@ def primary_sentence(report: ClusterReport) -> str:
     if not (primary := report.primary):
         return ""
     return f"{primary['node_id']} is the primary since entry {primary['epoch']}: {primary['address']}"
+
+
+def lease_sentence(report: ClusterReport) -> str:
+    """Name the hosts that hold a read lease, and say why each other host that responds has none."""
+    holders: list[str] = []
+    others: dict[str, list[str]] = {}  # reason -> hosts
+    for row in report.members:
+        if not row.reachable or not row.lease:
+            continue
+        if row.lease == LeaseState.HELD:
+            holders.append(row.node_id)
+        elif withheld := row.lease_withheld:
+            reason = f"{withheld.reason}. The lease returns in {withheld.seconds:.0f} s if the host keeps up"
+            others.setdefault(reason, []).append(row.node_id)
+        else:
+            others.setdefault(WHY_NO_LEASE.get(row.lease, row.lease), []).append(row.node_id)
+    sentences = [f"Read lease on {', '.join(holders)}."] if holders else []
+    sentences += [f"No read lease on {', '.join(hosts)}, because {reason}." for reason, hosts in others.items()]
+    return " ".join(sentences)
 
 
 def write_lock_sentence(report: ClusterReport) -> str:

@@ -198,7 +198,7 @@ def on_append_entries_response(state: ServerState, message: AppendEntriesRespons
         return
     commit_index, frees_commits = state.commit_index, read_leases.receive_request(state, progress, message, now)
     if message.success:
-        is_news = acknowledge_match(state, progress, message.match_index, now)
+        is_news = acknowledge_match(state, message.sender, message.match_index, now)
     else:
         # §5.3: "the leader can use this information to decrement nextIndex to bypass all of the conflicting entries".
         last_of_term = message.conflict_term and state.log.last_index_of_term(message.conflict_term)

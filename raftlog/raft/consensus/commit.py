@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from raftlog.exceptions import ProtocolViolation
-from raftlog.raft.consensus import membership, primary, read_leases, reads
-from raftlog.raft.consensus.progress import Progress, ProgressState
+from raftlog.raft.consensus import membership, primary, read_leases, reads, slow_followers
+from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.quorum import majority_value
 from raftlog.raft.consensus.server_state import ServerState
 
 
-def acknowledge_match(state: ServerState, progress: Progress, match_index: int, now: float) -> bool:
+def acknowledge_match(state: ServerState, peer: str, match_index: int, now: float) -> bool:
     """Record that a follower has stored the log up to `match_index`. Returns whether that is new information.
 
     Raises ProtocolViolation, which the caller logs with the remedy.
@@ -19,10 +19,12 @@ def acknowledge_match(state: ServerState, progress: Progress, match_index: int, 
             f"a follower acknowledges index {match_index}; the log of its leader {state.node_id} ends at "
             f"{state.log.last_index}"
         )
+    progress = state.progress[peer]
     if progress.state is ProgressState.SNAPSHOT and match_index >= state.log.base.index:
         progress.become_probe()  # entries that were in flight have brought it there: it needs no snapshot
     rose = progress.on_success(match_index, now, state.settings.election_timeout)
     if rose:
+        slow_followers.on_acknowledged(state, peer, progress, now)
         progress.is_spare = match_index <= state.commit_index
         if not progress.is_spare:  # an acknowledgement of committed entries commits nothing new
             advance_commit_index(state, now)
@@ -41,6 +43,8 @@ def advance_commit_index(state: ServerState, now: float) -> None:
     matches = {peer: each.match_index for peer, each in state.progress.items() if not each.recovery_id}
     matches[state.node_id] = state.log.stable_index
     index = majority_value(state.configuration, matches, 0)
+    if index > state.commit_index:
+        slow_followers.on_majority(state, index, now)
     if leadership.granted_leases:
         index = read_leases.commit_limit(state, index, now)
     if index <= state.commit_index or index < leadership.first_own_index:

@@ -150,11 +150,11 @@ class TransferAbandoned(Event, frozen=True):
 
 
 class LeaseWithheld(Event, frozen=True):
-    """A follower has delayed commits, most recently by `delay` seconds, and gets no read lease for `seconds`."""
+    """A follower has delayed commits, and gets no read lease until it has kept up for `seconds`."""
 
-    TEXT = "gives {e.node_id} no read lease for {e.seconds:g} s, because it delayed a commit by {e.delay:.3f} s"
+    TEXT = "gives {e.node_id} no read lease until it has kept up for {e.seconds:g} s, because {e.reason}"
     node_id: str = ""
-    delay: float = 0.0
+    reason: str = ""
     seconds: float = 0.0
 
 

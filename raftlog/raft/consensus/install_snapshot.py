@@ -73,7 +73,7 @@ def on_install_snapshot_response(state: ServerState, message: InstallSnapshotRes
         if message.match_index >= state.log.base.index:
             progress.become_probe()
     if message.match_index and state.role is Role.LEADER:
-        acknowledge_match(state, progress, message.match_index, now)
+        acknowledge_match(state, message.sender, message.match_index, now)
     if state.leadership is not None:
         membership.after_response(state, message.sender, now)
 

@@ -43,6 +43,24 @@ class Inflight(msgspec.Struct, frozen=True):
 
 
 @dataclass(slots=True, eq=False)
+class Delays:
+    """How much later than the majority a follower acknowledges entries. Only slow_followers.py changes it."""
+
+    # An index that a majority has stored and the follower has not (0: none is being timed), and since when.
+    awaited_index: int = 0
+    awaited_since: float = -inf
+    # The smoothed delay, in seconds.
+    average: float = 0.0
+    # The sum of its stalls in seconds, in which the earlier ones count less, as of the last stall.
+    stalled_seconds: float = 0.0
+    stalled_at: float = -inf
+    # Until when the follower gets no read lease, and why. `backoff` is the length of that period, in seconds.
+    withheld_until: float = -inf
+    withheld_because: str = ""
+    backoff: float = 0.0
+
+
+@dataclass(slots=True, eq=False)
 class Progress:
     """The caller holds the monitor. Only the methods here change a field, unless its comment names other code.
 
@@ -92,17 +110,13 @@ class Progress:
     lease_until: float = -inf
 
     # Its newest request for a read lease, when that arrived, and the index that the same response acknowledged.
-    # read_leases.py changes these fields and the next four.
+    # read_leases.py changes these fields and the next one.
     lease_request: LeaseRequest | None = None
     lease_requested_at: float = -inf
     lease_match_index: int = 0
     # Whether the last message to it had a grant.
     is_granted_lease: bool = False
-    # By how many seconds it delays commits as a holder, smoothed; and until when, and for how many seconds, it has
-    # last been refused a lease for that reason.
-    commit_delay: float = 0.0
-    lease_withheld_until: float = -inf
-    lease_withheld_for: float = 0.0
+    delays: Delays = field(default_factory=Delays)
 
     # A future voter catches up in rounds (membership.py). The current round ends at this index (0: none has
     # begun) and began at this time. `is_caught_up`: the last one was short enough.

@@ -130,6 +130,8 @@ class Raft(ServerState):
             if now >= self.quorum_deadline:
                 reason = "no majority answered for an election timeout"
                 roles.become_follower(self, self.current_term, "", now, reason)
+            elif now >= timeout_now.reelection_deadline(self):
+                timeout_now.stand_for_reelection(self, now)
         elif now >= self.election_deadline:
             reason = "lost the connection to the leader" if self.suspected_at > -inf else WHY_CAMPAIGN[self.role]
             request_vote.start_pre_vote(self, now, reason)
@@ -196,7 +198,12 @@ class Raft(ServerState):
     @property
     def change_deadline(self) -> float:
         """When a leader needs a tick() for a membership change, a leadership transfer or a read lease, or inf."""
-        return min(membership.change_deadline(self), priority.handover_deadline(self), read_leases.next_expiry(self))
+        return min(
+            membership.change_deadline(self),
+            priority.handover_deadline(self),
+            timeout_now.reelection_deadline(self),
+            read_leases.next_expiry(self),
+        )
 
     @property
     def may_lead(self) -> bool:

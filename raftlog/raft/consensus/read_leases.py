@@ -18,25 +18,21 @@ Safety conditions:
 6. A lease ends early only once its holder has reported that it will accept no earlier grant.
 
 Only the length of a lease depends on clocks, and only reads depend on a lease. A host that wants none, or that delays
-commits, gets none, and takes read indexes instead (reads.py).
+commits (slow_followers.py), gets none, and takes read indexes instead (reads.py).
 """
 
 from __future__ import annotations
 
+import enum
 from math import inf
 from typing import Final
 
-from raftlog.raft.consensus.events import LeaseWithheld
+from raftlog.raft.consensus import slow_followers
 from raftlog.raft.consensus.leases import CLOCK_DRIFT, lease_end
 from raftlog.raft.consensus.messages import AppendEntriesResponse, LeaseGrant, LeaseRequest
 from raftlog.raft.consensus.progress import Progress, ProgressState
 from raftlog.raft.consensus.server_state import GrantedLease, ServerState
 
-# A holder loses its lease if it delays the average commit by more than these seconds plus the shortest round trip.
-# That rises when all hosts are overloaded, which is the worst time to make each query ask the leader.
-MAX_DELAY: Final = 0.025
-DELAY_GAIN: Final = 1 / 32  # the weight of the newest delay in that average
-MAX_BACKOFF_DOUBLINGS: Final = 8
 MAX_LAG: Final = 256  # entries by which a follower may be behind when it gets a lease
 
 # The holder
@@ -127,12 +123,11 @@ def grant(state: ServerState, peer: str, progress: Progress, last_index: int, no
     request, granted = progress.lease_request, state.as_leader.granted_leases
     if request is None:
         return None
-    lease = granted.get((peer, request.run_id))
-    is_due = request.is_wanted and last_index >= state.commit_index and _keeps_up(state, peer, progress, lease, now)
+    is_due = request.is_wanted and last_index >= state.commit_index and _keeps_up(state, peer, progress, now)
     until = _reserve_until(state, progress.lease_requested_at, now) if is_due else -inf
     if until <= now:
         return None
-    if lease is None:
+    if (lease := granted.get((peer, request.run_id))) is None:
         lease = granted[peer, request.run_id] = GrantedLease(progress.lease_match_index)
     lease.number, lease.until = max(lease.number, request.number), max(lease.until, until)
     progress.is_granted_lease, progress.is_spare = True, False
@@ -140,12 +135,10 @@ def grant(state: ServerState, peer: str, progress: Progress, last_index: int, no
     return LeaseGrant(request.run_id, request.number, request.requested_at, seconds)
 
 
-def _keeps_up(state: ServerState, peer: str, progress: Progress, lease: GrantedLease | None, now: float) -> bool:
-    if peer not in state.configuration.servers or progress.state is not ProgressState.REPLICATE:
+def _keeps_up(state: ServerState, peer: str, progress: Progress, now: float) -> bool:
+    if peer not in state.configuration.servers or progress.state is not ProgressState.REPLICATE or progress.recovery_id:
         return False
-    if progress.recovery_id or now < progress.lease_withheld_until:
-        return False
-    if lease is not None and _is_stuck(state, lease, now):
+    if slow_followers.is_withheld(progress, now) or slow_followers.is_stuck(state, progress, now):
         return False
     return state.commit_index - progress.match_index <= MAX_LAG
 
@@ -168,10 +161,8 @@ def receive_request(state: ServerState, progress: Progress, message: AppendEntri
     has_risen = progress.lease_match_index > lease.match_index
     if has_risen:
         lease.match_index = progress.lease_match_index
-        if lease.match_index >= lease.awaited_index:
-            _count_delay(state, message.sender, lease, now)
     if lease.number < request.released_below:
-        _end(state, key, now)
+        del state.as_leader.granted_leases[key]
         return True
     return has_risen
 
@@ -187,14 +178,13 @@ def commit_limit(state: ServerState, majority_index: int, now: float) -> int:
         limit = min(limit, state.configuration_index - 1)
     for lease in granted.values():
         limit = min(limit, lease.match_index)
-        if not lease.awaited_index and majority_index > max(lease.match_index, state.commit_index):
-            lease.awaited_index, lease.awaited_since = majority_index, now
     return limit
 
 
 def expire_leases(state: ServerState, now: float) -> None:
-    for key in [key for key, lease in state.as_leader.granted_leases.items() if lease.until <= now]:
-        _end(state, key, now)
+    granted = state.as_leader.granted_leases
+    for key in [key for key, lease in granted.items() if lease.until <= now]:
+        del granted[key]
 
 
 def last_expiry(state: ServerState) -> float:
@@ -209,38 +199,55 @@ def next_expiry(state: ServerState) -> float:
     return min((lease.until for lease in state.leadership.granted_leases.values()), default=inf)
 
 
-def _end(state: ServerState, key: tuple[str, int], now: float) -> None:
-    lease = state.as_leader.granted_leases.pop(key)
-    if lease.awaited_index:
-        _count_delay(state, key[0], lease, now)
+# Why a host has no lease, for `raft status`
 
 
-# The leader: slow holders
+class LeaseState(enum.StrEnum):
+    """Whether a host holds a lease, or why it does not. docs/reference/metrics.md lists the values."""
+
+    HELD = "held"
+    DISABLED = "disabled"  # by its own settings, or by those of the leader or of a majority
+    IDLE = "idle"  # its applications are not reading
+    SLOW = "slow"  # it has delayed commits
+    BEHIND = "behind"  # it lacks entries or its database, or has stopped serving
+    SUSPENDED = "suspended"  # all leases are, while the leader or the configuration changes
 
 
-def _is_stuck(state: ServerState, lease: GrantedLease, now: float) -> bool:
-    return bool(lease.awaited_index) and now - lease.awaited_since > state.settings.vote_hold / 2
+def own_lease_state(state: ServerState, now: float) -> LeaseState | None:
+    """The state of this server's lease, or None if only the leader can tell."""
+    if holds_lease(state, now):
+        return LeaseState.HELD
+    if not state.settings.read_lease:
+        return LeaseState.DISABLED
+    if not state.wants_lease:
+        return LeaseState.IDLE
+    if not _can_hold(state):
+        return LeaseState.BEHIND
+    if state.leadership is not None:
+        return _why_nobody_has_a_lease(state, now) or LeaseState.SUSPENDED
+    return None if state.leader_id else LeaseState.SUSPENDED
 
 
-def _count_delay(state: ServerState, peer: str, lease: GrantedLease, now: float) -> None:
-    """Commits no longer wait for this holder. If it was slow, withhold its lease, for longer each time in a row."""
-    is_stuck = _is_stuck(state, lease, now)
-    delay = now - lease.awaited_since if lease.awaited_index else 0.0
-    lease.awaited_index = 0
-    progress = state.progress.get(peer)
-    if progress is None or now < progress.lease_withheld_until:
-        return
-    progress.commit_delay += DELAY_GAIN * (delay - progress.commit_delay)
-    limit = MAX_DELAY + min(each.round_trip or 0.0 for each in state.progress.values())
-    if is_stuck or progress.commit_delay > limit:
-        _withhold(state, peer, progress, delay, now)
-        progress.commit_delay = limit / 2
+def follower_lease_state(state: ServerState, peer: str, now: float) -> LeaseState:
+    """The state of a follower's lease, as its leader sees it."""
+    progress = state.progress[peer]
+    if slow_followers.is_withheld(progress, now):
+        return LeaseState.SLOW
+    if any(holder == peer and now < lease.until for (holder, _), lease in state.as_leader.granted_leases.items()):
+        return LeaseState.HELD
+    if progress.lease_request is None or not progress.lease_request.is_wanted:
+        return LeaseState.IDLE
+    return _why_nobody_has_a_lease(state, now) or LeaseState.BEHIND
 
 
-def _withhold(state: ServerState, peer: str, progress: Progress, delay: float, now: float) -> None:
-    """The pause doubles unless the holder has kept up for twice as long as the last one."""
-    first, last = 2 * state.settings.vote_hold, progress.lease_withheld_for
-    is_repeated = now < progress.lease_withheld_until + 2 * last
-    seconds = min(2 * last, first * (1 << MAX_BACKOFF_DOUBLINGS)) if is_repeated else first
-    progress.lease_withheld_until, progress.lease_withheld_for = now + seconds, seconds
-    state.events.append(LeaseWithheld(state.current_term, peer, delay, seconds))
+def _why_nobody_has_a_lease(state: ServerState, now: float) -> LeaseState | None:
+    leadership = state.as_leader
+    if not state.settings.read_lease:
+        return LeaseState.DISABLED
+    if must_end_leases(state) or leadership.lease_is_over or state.commit_index < leadership.first_own_index:
+        return LeaseState.SUSPENDED
+    if now < lease_end(state):
+        return None
+    # A majority that answers in time, but promises nothing, has leases switched off.
+    is_answered = now - leadership.quorum_acked_at < state.settings.vote_hold / 2
+    return LeaseState.DISABLED if is_answered else LeaseState.SUSPENDED

@@ -53,9 +53,6 @@ class GrantedLease:
     until: float = -inf
     # The highest number of a request that was granted.
     number: int = 0
-    # An index that a majority has stored and the holder has not (0: none), and since when.
-    awaited_index: int = 0
-    awaited_since: float = -inf
 
 
 @dataclass(slots=True, eq=False)
@@ -109,6 +106,8 @@ class Leadership:
     read_quorum: frozenset[str] = frozenset()
     # TimeoutNow was sent in this term, which ended the lease. Changes: leases.end_lease(). Invariant: stays true.
     lease_is_over: bool = False
+    # When to begin a new term for that reason, because the transfer has failed. Changes: timeout_now.py.
+    reelection_at: float = inf
     # By follower and run_id. They outlast a follower's Progress, and its process. Changes: read_leases.py.
     granted_leases: dict[tuple[str, int], GrantedLease] = field(default_factory=dict)
 

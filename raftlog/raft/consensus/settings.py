@@ -23,6 +23,8 @@ class RaftSettings:
     batch_delay: float = 0.0
     # Whether this server promises to hold its votes (leases.py), and holds and grants read leases (read_leases.py).
     read_lease: bool = False
+    # A slow follower gets its read lease back once it has kept up for this long (slow_followers.py).
+    lease_backoff: float = 120.0
     # A future voter's promotion is abandoned if it makes no progress for this long.
     catch_up_timeout: float = 30.0
     # A leader hands over to a server of higher priority once that has been ready to lead for this time.

@@ -3,6 +3,9 @@
 The leader stops accepting proposals, ends all read leases, brings the target's log up to date and sends TimeoutNow,
 which makes the target start an election immediately. If the target does not take over within an election timeout, the
 leader resumes.
+
+A TimeoutNow may arrive at any time in its term, so that term can have no more leases (leases.py). A leader whose
+transfer has failed therefore has itself elected for a new term.
 """
 
 from __future__ import annotations
@@ -13,8 +16,9 @@ from raftlog.raft.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.raft.consensus.leases import end_lease
 from raftlog.raft.consensus.messages import TimeoutNow
 from raftlog.raft.consensus.progress import ProgressState
-from raftlog.raft.consensus.read_leases import last_expiry, release
+from raftlog.raft.consensus.read_leases import last_expiry, must_end_leases, release
 from raftlog.raft.consensus.request_vote import start_election
+from raftlog.raft.consensus.roles import become_follower
 from raftlog.raft.consensus.server_state import ServerState
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.consensus.timing import may_lead
@@ -74,7 +78,25 @@ def give_up_transfer(state: ServerState, now: float, *, refused: bool = False) -
     leadership.transfer_deadline = inf
     leadership.transfer_for_priority = False
     leadership.timeout_now_sent = False
+    if leadership.lease_is_over and state.settings.read_lease:
+        # The target may still win its election, or another transfer may follow.
+        leadership.reelection_at = now + state.settings.election_timeout
     return True
+
+
+def reelection_deadline(state: ServerState) -> float:
+    """When a leader needs a tick() to begin a new term after a failed transfer, or inf."""
+    leadership = state.leadership
+    if leadership is None or leadership.reelection_at == inf:
+        return inf
+    is_changing = must_end_leases(state) or state.configuration.goal_voters
+    return leadership.reelection_at if may_lead(state) and not is_changing else inf
+
+
+def stand_for_reelection(state: ServerState, now: float) -> None:
+    """Transfer leadership to this server itself. All leases of its term ended before it sent TimeoutNow."""
+    become_follower(state, state.current_term, "", now, "read leases need a new term after a failed transfer")
+    start_election(state, now, leadership_transfer=True)
 
 
 def receive_timeout_now(state: ServerState, message: TimeoutNow, now: float) -> None:

@@ -12,6 +12,7 @@ from raftlog import conf
 from raftlog.exceptions import NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.management.raft import status as module
+from raftlog.node.metrics import of_cluster
 from raftlog.operations.status.report import NodeStatus
 from tests.admin.conftest import with_admin  # noqa: F401
 
@@ -217,3 +218,22 @@ def test_a_node_of_another_version_may_leave_out_any_key_of_its_status(with_admi
         assert page.count("cannot be reached") >= 2  # the picture and the table say so of c
         assert ("unknown" in page) is (lacking == "role")
         assert ("unknown" in text.getvalue()) is (lacking == "role")
+
+
+def test_the_report_says_which_hosts_hold_a_read_lease_and_why_another_does_not(config):
+    own, leader = status_of("a"), status_of("b", role="leader")
+    own["members"]["a"]["lease"] = "disabled"
+    leader["members"]["a"]["lease"] = "idle"  # the leader only sees that it asks for none
+    leader["members"]["b"]["lease"] = "held"
+    leader["members"]["c"] |= {"lease": "slow", "lease_withheld": {"reason": "it has stalled", "seconds": 99.6}}
+    report = module.collect(config, asking(own, b=leader, c=status_of("c")))
+    assert module.lease_sentence(report) == (
+        'Read lease on b. No read lease on a, because RAFTLOG["LEASES"] is off there, on the leader or on a majority. '
+        "No read lease on c, because it has stalled. The lease returns in 100 s if the host keeps up."
+    )
+    [metric] = [each for each in of_cluster(report) if each.name == "raftlog_read_lease"]
+    assert [tuple(sample.labels.values()) for sample in metric.samples] == [
+        ("a", "disabled"),
+        ("b", "held"),
+        ("c", "slow"),
+    ]

@@ -4,9 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from raftlog.raft.consensus.events import LeaseWithheld
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, ReadIndexRequest, TimeoutNow
-from raftlog.raft.consensus.read_leases import MAX_DELAY, holds_lease, last_expiry, lease_expiry
+from raftlog.raft.consensus.read_leases import (
+    follower_lease_state,
+    holds_lease,
+    last_expiry,
+    lease_expiry,
+    own_lease_state,
+)
 from raftlog.raft.consensus.state import Role
 from tests.raft.consensus.cluster import SETTINGS, Cluster
 
@@ -209,6 +214,52 @@ def test_the_leader_has_no_lease_after_a_transfer_that_was_refused_too_late(thre
     assert holders(three) == ""
 
 
+def fail_transfer(cluster):
+    """b has every entry, but hangs before TimeoutNow arrives. Returns that message."""
+    cluster.do("a", lambda raft: raft.transfer_leadership("b", cluster.now))
+    while not isinstance(message := cluster.wire.pop(0), TimeoutNow):
+        cluster.deliver(message)
+    cluster.partition(["a", "c"], ["b"])
+    return message
+
+
+def test_leases_return_in_a_new_term_after_a_failed_transfer(three):
+    term = three.rafts["a"].current_term
+    fail_transfer(three)
+    three.run(0.9)
+    assert lease_states(three)["a"] == lease_states(three)["c"] == "suspended"
+    three.run(0.5)
+    assert (three.leader.node_id, three.leader.current_term, holders(three)) == ("a", term + 1, "ac")
+    three.run(3.0)
+    assert three.leader.current_term == term + 1
+
+
+def test_a_timeout_now_that_arrives_after_the_new_term_has_begun_elects_nobody(three):
+    late = fail_transfer(three)
+    three.run(1.4)
+    three.heal()
+    three.deliver_anyway(late)
+    assert three.rafts["b"].role is Role.CANDIDATE
+    three.run(0.5)
+    assert (three.leader.node_id, holders(three)) == ("a", "abc")
+
+
+def test_a_leader_that_is_stopping_begins_no_new_term(three):
+    term = three.rafts["a"].current_term
+    three.do("a", lambda raft: raft.stop_serving(three.now))
+    fail_transfer(three)
+    three.run(2.0)
+    assert three.rafts["a"].current_term == term
+
+
+def test_a_failed_transfer_needs_no_new_term_without_leases():
+    cluster = make(settings=SETTINGS)
+    term = cluster.rafts["a"].current_term
+    fail_transfer(cluster)
+    cluster.run(2.0)
+    assert (cluster.leader.node_id, cluster.leader.current_term) == ("a", term)
+
+
 def test_a_configuration_is_committed_only_once_all_leases_have_ended():
     cluster = make("abd", learners="d")
     leader = cluster.rafts["a"]
@@ -232,42 +283,26 @@ def test_a_holder_that_answers_but_stores_nothing_loses_its_lease(three):
     assert commit_time(three) == 0
 
 
-def slow_commit(cluster, seconds):
-    """Commit an entry that c stores `seconds` after the others. Returns whether the commit waited for it."""
-    cluster.full_disks.add("c")
-    index = cluster.propose("a", "x").index
-    cluster.settle()
-    has_waited = cluster.rafts["a"].commit_index < index
-    cluster.run(seconds)
-    cluster.full_disks.remove("c")
-    cluster.run(0.01)
-    return has_waited
+def lease_states(cluster):
+    """Each server's state as `raft status` determines it: its own answer, or else the leader's."""
+    return {
+        node_id: own_lease_state(raft, cluster.now) or follower_lease_state(cluster.leader, node_id, cluster.now)
+        for node_id, raft in cluster.rafts.items()
+    }
 
 
-def test_a_slow_holder_loses_its_lease_for_longer_each_time(three):
-    waits = [slow_commit(three, 0.19) for _ in range(150)]  # for thirty seconds
-    assert sum(waits) < 25
-    withheld = [each for each in three.events["a"] if isinstance(each, LeaseWithheld)]
-    assert [(each.node_id, each.seconds) for each in withheld] == [("c", 1 << doublings) for doublings in range(5)]
-    three.run(50.0, step=0.05)
-    assert holders(three) == "abc"
-    slow_commit(three, 0.3)
-    assert three.events["a"][-1].seconds == 1
+def test_each_host_without_a_lease_has_a_reason():
+    cluster = make("abd", nodes="abcde")
+    cluster.rafts["e"].settings = SETTINGS
+    cluster.full_disks.add("d")
+    commit_time(cluster)
+    assert lease_states(cluster) == {"a": "held", "b": "held", "c": "idle", "d": "behind", "e": "disabled"}
 
 
-def test_a_holder_keeps_its_lease_if_the_others_are_slow_too(three):
-    for _ in range(60):
-        for progress in three.rafts["a"].progress.values():
-            progress.round_trip = 4 * MAX_DELAY
-        assert slow_commit(three, 2 * MAX_DELAY)
-
-
-def test_a_holder_keeps_its_lease_if_it_is_slow_only_now_and_then(three):
-    for _ in range(10):
-        assert slow_commit(three, 2 * MAX_DELAY)
-        for _ in range(5):
-            commit_time(three)
-    assert holders(three) == "abc"
+def test_leases_are_disabled_for_all_if_a_majority_has_them_switched_off(three):
+    three.rafts["b"].settings = three.rafts["c"].settings = SETTINGS
+    three.run(1.0)
+    assert lease_states(three) == dict.fromkeys("abc", "disabled")
 
 
 @pytest.mark.parametrize("node_id", ["a", "b"])
