@@ -43,6 +43,7 @@ nav:
       - Change feed: howto/changes.md
       - Replicating some models: howto/routing.md
       - howto/pooling.md
+      - howto/postgresql-maintenance.md
       - Multiple regions: howto/wide-area.md
       - Uploaded files: howto/files.md
       - Wagtail: howto/wagtail.md

@@ -88,6 +88,23 @@ class PostgresqlServer:
         where = {"HOST": "127.0.0.1", "PORT": self.port, "USER": "postgres", "NAME": name}
         return {"ENGINE": "raftlog.backends.postgresql", **where, "OPTIONS": {}}
 
+    def base_backup(self) -> Path:
+        """Copy the running server with pg_basebackup, and return the copy's directory, for restore()."""
+        backup = self.directory.with_name(f"{self.directory.name}-backup")
+        atexit.register(shutil.rmtree, backup, ignore_errors=True)
+        where = ["--host=127.0.0.1", f"--port={self.port}", "--username=postgres", f"--pgdata={backup}"]
+        command: list[Any] = [self._programs / "pg_basebackup", *where, "--checkpoint=fast", "--no-sync"]
+        subprocess.run(command, cwd="/", check=True, **self._owner)
+        return backup
+
+    def restore(self, backup: Path) -> None:
+        """Replace the server's data with a base backup, which may be another server's."""
+        self.stop()
+        shutil.rmtree(self.directory)
+        backup.rename(self.directory)
+        self.configure(f"port = {self.port}")
+        self.start()
+
     @property
     def is_running(self) -> bool:
         return self._process is not None and self._process.poll() is None

@@ -19,6 +19,9 @@ import pytest
 PACKAGES = {
     "postgresql": "/usr/lib/postgresql/*/bin/initdb",
     "postgresql-client": "pg_dump",
+    "postgresql-15-cron": "/usr/share/postgresql/*/extension/pg_cron.control",
+    "postgresql-15-partman": "/usr/share/postgresql/*/extension/pg_partman.control",
+    "postgresql-15-repack": "/usr/lib/postgresql/*/bin/pg_repack",
     "pgbouncer": "pgbouncer",
     "redis-server": "redis-server",
     "gdal-bin": "gdalinfo",

@@ -15,7 +15,7 @@ from raftlog.apply import features
 from raftlog.apply.batch import BatchEffects, Entry, entries
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.failures import describe_failure, describe_refusal
-from raftlog.apply.held import Held, Watch
+from raftlog.apply.held import EntryPrimary, Held, Watch
 from raftlog.apply.metadata.sessions import Result, refused
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained, encode_apply_result
@@ -192,24 +192,33 @@ class Dispatcher:
             cause = self._database.transactions.applier.unexplained
         status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
         result = Result(status, entry.index, encode_apply_result(apply_result))
-        if entry.payload[0] == SCHEMA or self._database.transactions.applier.has_replayed:
+        applier = self._database.transactions.applier
+        # The result of PostgreSQL's primary is final, so its caller need not wait for that of a majority.
+        if (entry.payload[0] == SCHEMA or applier.has_replayed) and not applier.has_origin:
             self._effects.statement_index = entry.index
-        # The primary has committed such rows, and may have acknowledged them, so not even a majority may reject them.
-        is_final = self._database.transactions.applier.has_origin and self._effects.statement_index != entry.index
-        if cause is not None and status == FAILED and not (is_final and cause.is_refusal and self._watch.has_peers()):
-            self._hold_until_confirmed(entry, result, cause)
+        if cause is not None and status == FAILED:
+            self._hold_until_confirmed(entry, result, cause, self._primary_of_entry())
         elif cause is not None and self._watch.has_peers():
             raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.summary}; this node pulls a snapshot")
         return result
 
-    def _hold_until_confirmed(self, entry: Entry, failure: Result, cause: Unexplained) -> None:
+    def _primary_of_entry(self) -> EntryPrimary | None:
+        """Return the primary that has run the current entry's transaction, unless there is none or no other host."""
+        transactions = self._database.transactions
+        if not (transactions.applier.has_origin and self._watch.has_peers()):
+            return None
+        return EntryPrimary(transactions.primary_id(), has_committed_here=transactions.applier.has_committed)
+
+    def _hold_until_confirmed(
+        self, entry: Entry, failure: Result, cause: Unexplained, primary: EntryPrimary | None = None
+    ) -> None:
         """Return only if `failure` may be recorded. Until the other hosts have confirmed it, raise Held."""
         if not self._watch.must_hold(entry.index):
             return
         if self._effects.mode is not Mode.SINGLE:
             raise RetryBatch(Mode.SINGLE)
         self._effects.extend_hash(entry, failure, b"")
-        raise Held(entry.index, self._effects.running_hash, cause)
+        raise Held(entry.index, self._effects.running_hash, cause, primary)
 
 
 def _cause_of(rejection: Exception) -> Unexplained:

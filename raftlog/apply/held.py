@@ -2,7 +2,8 @@
 
 An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects it, or no
 longer matches the log. The result must still be the same on all nodes, so apply waits, outside any transaction, until
-the running hash of a majority is known.
+the running hash of a majority is known. If PostgreSQL's primary has run the entry's transaction, only its result counts
+(rule: the primary's result is final).
 
 All methods are thread-safe unless stated otherwise.
 """
@@ -11,7 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.transactions.fingerprint import Unhashed
@@ -22,13 +23,21 @@ REFUSAL_RETRY: Final = 2.0  # seconds until this host retries an entry that its 
 CONFIRM_TIMEOUT: Final = 10.0  # seconds for which the caller of a schema entry waits for slow hosts
 
 
+class EntryPrimary(NamedTuple):
+    """The PostgreSQL primary that has run the transaction of a held entry."""
+
+    node_id: str
+    has_committed_here: bool  # whether this host is that primary, and its server has committed the transaction
+
+
 class Held(Exception):
     """Raised by apply at a held entry. `value` is the running hash after it, assuming this node's result is right."""
 
-    def __init__(self, index: int, value: bytes, cause: Unexplained) -> None:
+    def __init__(self, index: int, value: bytes, cause: Unexplained, primary: EntryPrimary | None = None) -> None:
         self.index = index
         self.value = value
         self.cause = cause
+        self.primary = primary
         super().__init__(cause.summary)
 
 
@@ -143,7 +152,8 @@ class Watch:
     def value_at(self, index: int) -> bytes | None:
         """Return the running hash at `index`, which may be a held entry, or None if it is unknown."""
         held = self.held
-        if held is not None and held.index == index:
+        # Followers that fail alike must not look like a majority, which would overrule the primary.
+        if held is not None and held.index == index and held.primary is None:
             return held.value
         return self.history.value_at(index)
 

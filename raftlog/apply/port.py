@@ -60,6 +60,10 @@ class TransactionPort:
         """PostgreSQL: return the epoch in which this host is the primary after the entries so far, or 0."""
         return 0
 
+    def primary_id(self) -> str:
+        """PostgreSQL: return the member that is the primary after the entries so far, or ""."""
+        return ""
+
     def may_commit_later(self) -> bool:
         """PostgreSQL: whether queries already see the effects of the entries so far, and none waits for the commit."""
         return False

@@ -204,7 +204,7 @@ class DatabaseStateMachine:
                 mode = retry.mode
                 self._guarded_left = GUARDED_BATCHES
             except Held as held:
-                self._unhealthy(f"entry {held.index}, which is held until a majority's running hash is known: {held}")
+                self._unhealthy(f"entry {held.index}, which is held until the other hosts' results are known: {held}")
                 self.watch.hold(held)
                 self._stop_if_diverged()
                 if self._stopping.is_set():

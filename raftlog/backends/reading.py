@@ -68,6 +68,9 @@ class BaseSnapshot(ABC):
             return self._image(table_schema, key)
         return next(map(list, self._images(table_schema, [Bound("=", key)], 1, computed)), None)
 
+    def unreplicated_tables(self) -> list[str]:
+        return []
+
     def blocks_others(self) -> bool:
         return False
 

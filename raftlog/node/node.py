@@ -43,6 +43,7 @@ from raftlog.operations.backup.make import describe_applied
 from raftlog.operations.backup.newest import NewestBackup
 from raftlog.operations.backup.schedule import BackupSchedule
 from raftlog.operations.divergence.compare import Comparison
+from raftlog.operations.divergence.definitions import DefinitionCheck
 from raftlog.operations.divergence.differences import Divergence
 from raftlog.operations.divergence.digest import Digests
 from raftlog.operations.divergence.lost_write_files import LostWrites
@@ -399,6 +400,7 @@ class Node:
 
             yield IndexBuilder(settings, service, self._peers.ask)
             yield RoleSurvey(settings, service, self._peers.ask)
+            yield DefinitionCheck(service, comparison.read_definitions, self._ask_member)
             yield from self._primary_components(service, machine)
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving

@@ -69,7 +69,7 @@ def inserting(*rows: Model, base: int = 0, **fields) -> WriteSet:
     images = [[getattr(row, column) for column in table.columns] for row in rows]
     if connection.vendor == "postgresql":
         images = [[None if value is None else str(value) for value in image] for image in images]
-        fields["origin"] = Origin(0, "", {table.name: sum_of(images)}, [], [], msgspec.msgpack.encode([]))
+        fields["origin"] = Origin(0, "", {table.name: sum_of(images)}, [], msgspec.msgpack.encode([]))
     return WriteSet(FORMAT, base, 0, [(table.name, table.digest)], [Inserts(0, images)], [], [], **fields)
 
 

@@ -63,7 +63,7 @@ def valid_bodies(vendor):
         yield TRANSACTION, write_set(steps.Inserts(0, [row]), flags=steps.FAST_PATH, **fields)
         yield TRANSACTION, write_set(steps.Inserts(0, [row]), allocated=[steps.KeyOrigin(TABLE, 7, 0, 1)], **fields)
     else:
-        fields["origin"] = steps.Origin(0, "", {TABLE: bytes(16)}, [], [], encode([]))
+        fields["origin"] = steps.Origin(0, "", {TABLE: bytes(16)}, [], encode([]))
         own_steps = [
             steps.SequencePositions([(f"{TABLE}_id_seq", 9, True)]),
             steps.Notifications([("work", "a")]),

@@ -3,15 +3,29 @@
 import json
 from contextlib import ExitStack
 
-from tests.hosts import TIMEOUT, HostCluster
+from tests.hosts import TIMEOUT, Host, HostCluster
 from tests.postgresql_server import PostgresqlServer
 
 DATABASE = "shop"
 
 
+def run_sql(host, *statements):
+    """Run each statement through Django, in a process of the site on that host."""
+    host.shell(f"from django.db import connection\nfor sql in {statements!r}: connection.cursor().execute(sql)")
+
+
+class PostgresqlHost(Host):
+    def query(self, sql):
+        """Run a statement on the host's server as a superuser, without Django or raftlog. Returns its rows, if any."""
+        with self.server.connect(DATABASE) as admin:
+            cursor = admin.execute(sql)
+            return None if cursor.description is None else cursor.fetchall()
+
+
 class PostgresqlCluster(HostCluster):
     """Each host has the attribute `server`. The servers run from the start, and the nodes after start()."""
 
+    node_class = PostgresqlHost
     server_class = PostgresqlServer
 
     def __init__(self, count, directory, *, settings_module="tests.processes.own_server_settings", **options):

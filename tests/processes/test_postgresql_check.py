@@ -134,6 +134,22 @@ def test_unencrypted_connections_are_a_warning_if_the_nodes_use_tls(tmp_path):
             assert " postgresql.service\n" in (a.directory / f"deploy/shop-{unit}.service").read_text()
 
 
+def test_the_check_and_the_probes_connect_as_the_applications_do(tmp_path):
+    """The applications ask for TLS, which no server has. Only the nodes' own connections do without."""
+    with PostgresqlCluster(2, tmp_path, options={"DIRECT_CONNECTION": "sslmode=disable"}) as cluster:
+        for host in cluster:
+            host.server.configure(f"unix_socket_directories = '{host.server.directory}'")
+            host.server.restart()
+            own_socket = {"HOST": str(host.server.directory), "OPTIONS": {"sslmode": "require"}}  # it ignores sslmode
+            host.environment["TEST_POSTGRESQL"] = json.dumps(
+                json.loads(host.environment["TEST_POSTGRESQL"]) | own_socket
+            )
+            set_option(host, "PUBLISHED_CONNECTION", "host=127.0.0.1")
+        cluster.start()
+        cluster.wait_for(lambda found: "does not support SSL" in str(found), TIMEOUT, "a probe fails")
+        assert [row[:2] for row in check(cluster["a"])[0]] == [("a", "failed"), ("b", "failed")]
+
+
 def test_one_host_needs_no_server_setting(tmp_path):
     with PostgresqlCluster(1, tmp_path) as cluster:
         (a,) = cluster

@@ -28,20 +28,14 @@ except Exception as error:
     print(error)"""
 
 
-def as_superuser(host, sql):
-    with host.server.connect(DATABASE) as admin:
-        cursor = admin.execute(sql)
-        return cursor.fetchall() if cursor.description else None
-
-
 def test_a_database_with_forced_row_security_is_adopted_by_a_node_with_its_own_role(tmp_path):
     with PostgresqlCluster(2, tmp_path, options={"DIRECT_CONNECTION": "user=shop_node"}) as cluster:
         a, b = cluster
         for host in cluster:
-            as_superuser(host, ROLES)
+            host.query(ROLES)
             database = json.loads(host.environment["TEST_POSTGRESQL"]) | {"USER": "shop"}
             host.environment["TEST_POSTGRESQL"] = json.dumps(database)
-        as_superuser(a, f"CREATE ROLE reader; {NOTES}")
+        a.query(f"CREATE ROLE reader; {NOTES}")
         a.manage("raft", "init", "--adopt", "--noinput")
         cluster.start()
         cluster.wait_for(lambda statuses: all(statuses.values()), TIMEOUT, "both answer")
@@ -52,4 +46,4 @@ def test_a_database_with_forced_row_security_is_adopted_by_a_node_with_its_own_r
         cluster.wait_all_applied(TIMEOUT)
         for host in cluster:
             owned = "SELECT id, tableowner FROM note, pg_tables WHERE tablename = 'note' ORDER BY id"
-            assert as_superuser(host, owned) == [(2, "shop"), (11, "shop")]
+            assert host.query(owned) == [(2, "shop"), (11, "shop")]

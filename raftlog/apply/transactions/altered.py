@@ -7,7 +7,8 @@ would compute different ones. For each table that may have such values (altering
 2. It performs a dry run, applying the entry in the same way as every host will.
 3. It adds the table's fingerprint to the entry, with the rows or columns that differ between the two runs.
 
-On PostgreSQL the primary commits the transaction itself, so it sends all values that may have been computed.
+On PostgreSQL the primary commits the transaction itself, so it sends all values that may have been computed, with the
+statement that has computed them.
 
 A host whose table has the same fingerprint does nothing more. Other hosts take the values from the entry, which has all
 rows of a small table. For a large table it has the columns that are constant, and the columns that differed.
@@ -104,7 +105,7 @@ class KeptTable:
         if self.sum == EMPTY or self._table_schema is None:
             return Altered(self.name, self.sum)
         if self.size <= SMALL:
-            return self._whole()
+            return self.whole()
         if dry_run is None:
             return Altered(self.name, self.sum)
         other = dry_run.table_schema_of(self.name)
@@ -112,17 +113,16 @@ class KeptTable:
 
     def computed(self, columns: list[int] | None) -> Altered:
         """Like altered(), without a dry run: each host may have other values in `columns`, or anywhere if None."""
-        if self.sum == EMPTY or self._table_schema is None or self.size <= SMALL:
-            return self.altered(None)
-        if columns is None or not self._table_schema.unique.isdisjoint(columns):
-            return self._whole()
+        assert self._table_schema is not None
+        if self.size <= SMALL or columns is None or not self._table_schema.unique.isdisjoint(columns):
+            return self.whole()
         return self._with([at for at in columns if at not in dict(self._constants)])
 
     def _with(self, columns: list[int] | None) -> Altered:
         table_schema = self._table_schema
         assert table_schema is not None
         if columns is None or not table_schema.unique.isdisjoint(columns):
-            return self._whole()
+            return self.whole()
         rows = (
             [[*table_schema.key_of(image), *(image[at] for at in columns)] for image in self.images()]
             if columns
@@ -131,7 +131,8 @@ class KeptTable:
         constants = [(at, value) for at, value in self._constants if at not in table_schema.unique]
         return Altered(self.name, self.sum, constants, columns, rows)
 
-    def _whole(self) -> Altered:
+    def whole(self) -> Altered:
+        """Like altered(), but always with all rows."""
         return Altered(self.name, self.sum, [], [], list(self.images()), True)
 
     def _differing(self, table_schema: TableSchema, dry_run: Iterable[Image]) -> list[int] | None:

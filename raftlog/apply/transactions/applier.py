@@ -74,6 +74,7 @@ class BaseApplier(ABC):
         self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
         self.has_replayed = False  # whether it ran a large statement, whose result the other hosts must confirm
         self.has_origin = False  # whether PostgreSQL's primary has run it
+        self.has_committed = False  # whether this host is that primary, and its server has committed the transaction
 
     @property
     def applied_index(self) -> int:
@@ -93,7 +94,7 @@ class BaseApplier(ABC):
         self.versions.open()
         self.prepare()
         self.effects, self.unexplained = (b"", []), None
-        self.has_origin = write_set.origin is not None
+        self.has_origin, self.has_committed = write_set.origin is not None, False
         self.has_replayed = bool(write_set.flags & HAS_REPLAYS)
         if write_set.fragments is None:
             return self._apply(index, write_set, mode)
@@ -149,12 +150,12 @@ class BaseApplier(ABC):
             if saved or entry.is_certified:  # only then may it have changed rows
                 self._roll_back(saved)
             if apply_result.kind is ApplyStatus.REFUSED:
-                self.unexplained = Unexplained("", None, str(error), is_refusal=True)
+                self.unexplained = entry.other_result() or Unexplained("", None, str(error), is_refusal=True)
             # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
             elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_PATH:
                 self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:
-            self.effects, self.unexplained = entry.finish(), entry.other_rows()
+            self.effects, self.unexplained = entry.finish(), entry.other_result()
         if saved:
             self.cursor.execute("RELEASE raftlog_entry")
         return apply_result

@@ -10,7 +10,7 @@ from raftlog.apply.transactions.results import ApplyResult, Unexplained
 
 
 class BaseEntry(ABC):
-    """One entry while it is applied. After run(), the applier calls finish() and other_rows(), or unexplained()."""
+    """One entry while it is applied. After run(), the applier calls finish() and other_result(), or unexplained()."""
 
     # Whether run() has found that the log allows the entry. Before that, it has changed no rows.
     is_certified: bool
@@ -24,8 +24,8 @@ class BaseEntry(ABC):
         """End the entry's versions. Returns its running_hash.encode_differences(), and its changes for the feed."""
 
     @abstractmethod
-    def other_rows(self) -> Unexplained | None:
-        """Describe the altered tables whose rows could not be made equal to those of the origin, if there are any."""
+    def other_result(self) -> Unexplained | None:
+        """Describe the rows or definitions that could not be made equal to those of the origin, if there are any."""
 
     @abstractmethod
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:

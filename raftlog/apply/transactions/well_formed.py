@@ -73,6 +73,8 @@ def _step_faults(write_set: WriteSet, listed: Iterable[Step], vendor: str) -> It
             yield f"has a step {type(step).__name__}, which does not exist on {vendor}"
         elif _REQUIRED_FLAGS.get(type(step), 0) & ~write_set.flags:
             yield f"has a step {type(step).__name__} without its flag"
+        elif isinstance(step, steps.Statement) and (step.result is None) != (vendor == "sqlite"):
+            yield f"has a statement that was not run on {vendor}"
         elif isinstance(step, steps.Replay) and step.selection and not isinstance(step.parameters, list | tuple):
             yield "has a statement whose parameters have no positions"
 

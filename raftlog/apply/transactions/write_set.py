@@ -60,6 +60,33 @@ UPDATE: Final = 1
 DELETE: Final = 2
 
 
+class Altered(msgspec.Struct, array_like=True, frozen=True):
+    """The rows of an altered table on the origin (altered.py). A host whose `sum` differs adopts them."""
+
+    table: str
+    # The sum of the row hashes, or None if the rows were not read, because they are the same on every host anyway.
+    sum: bytes | None
+    # (position, value) of each column that has one value in all rows.
+    constants: list[tuple[int, Any]] = []
+    # Positions of columns, and their values in `rows`, each of which begins with its key.
+    columns: list[int] = []
+    rows: list[list[Any]] = []
+    # Whether `rows` contains the complete images of all rows in the table.
+    is_whole: bool = False
+    # Whether the row images are as they were, so that the table keeps its fingerprint.
+    is_unchanged: bool = False
+
+
+class StatementResult(msgspec.Struct, array_like=True, frozen=True):
+    """PostgreSQL: what a statement has done on the primary, and must do on every host (rule: same definitions)."""
+
+    major_version: int  # of the primary's server
+    definitions: dict[str, bytes]  # a digest of each object that it has changed, by name. It is empty for a dropped one
+    added_tables: list[str]  # the tables that are replicated from now on
+    inputs: list[Altered]  # small tables that its code has used, as they were before it
+    outputs: list[Altered]  # the tables and materialized views whose rows it has computed, as they were after it
+
+
 class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
     """A schema statement, or a schema editor's copy of a table. Every node runs it."""
 
@@ -67,6 +94,7 @@ class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
     parameters: list[Any] | dict[str, Any]  # by position or by name
     # The session's settings that differ from the defaults, and that can change the result.
     settings: dict[str, str] = {}
+    result: StatementResult | None = None
 
 
 class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
@@ -271,23 +299,6 @@ class Fragments(msgspec.Struct, array_like=True, frozen=True):
     size: int
 
 
-class Altered(msgspec.Struct, array_like=True, frozen=True):
-    """The rows of an altered table on the origin (altered.py). A host whose `sum` differs adopts them."""
-
-    table: str
-    # The sum of the row hashes, or None if the rows were not read, because they are the same on every host anyway.
-    sum: bytes | None
-    # (position, value) of each column that has one value in all rows.
-    constants: list[tuple[int, Any]] = []
-    # Positions of columns, and their values in `rows`, each of which begins with its key.
-    columns: list[int] = []
-    rows: list[list[Any]] = []
-    # Whether `rows` contains the complete images of all rows in the table.
-    is_whole: bool = False
-    # Whether the row images are as they were, so that the table keeps its fingerprint.
-    is_unchanged: bool = False
-
-
 class KeyOrigin(msgspec.Struct, array_like=True, frozen=True):
     """SQLite: new rows have keys from `lowest` upwards, from the sequence of the leader in `term` (0: not only).
 
@@ -328,7 +339,6 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     gid: str
     differences: dict[str, bytes]  # by table: how much its fingerprint changes
     replayed: list[str]  # the tables of its large statements
-    views: list[str]  # those in WriteSet.altered that are materialized views, and so have no fingerprint
     changes: bytes  # the encoded groups for the change feed
 
 

@@ -24,6 +24,11 @@ from raftlog.snapshots.file import rename_durably
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__, own_table_names=OWN_TABLES_SQL, is_unlogged=IS_UNLOGGED)
+_HAS_PG_CRON: Final = "SELECT FROM pg_extension WHERE extname = 'pg_cron'"
+_PG_CRON: Final = (
+    "pg_cron is installed in the replicated database, where its scheduler may not write, so its jobs would not run. "
+    "Install it in another database of each server instead, and use cron.schedule_in_database()."
+)
 
 
 class DatabaseAdministration(Administration):
@@ -88,6 +93,8 @@ class DatabaseAdministration(Administration):
             for (role,) in query(_SQL["role_without_privilege"]):
                 remedy = f"As a superuser, run: GRANT SET ON PARAMETER session_replication_role TO {role}"
                 problems.append(("privilege", remedy))
+            if query(_HAS_PG_CRON):
+                problems.append(("pg_cron", _PG_CRON))
         return problems + [("privilege", problem) for problem in role_problems]
 
     def _role_problems(self) -> list[str]:
@@ -97,6 +104,8 @@ class DatabaseAdministration(Administration):
     def adoption_problem(self) -> str:
         with self.querying() as query:
             unlogged = sorted(name for (name,) in query(_SQL["unlogged_relations"]))
+            if query(_HAS_PG_CRON):
+                return _PG_CRON
         if unlogged:
             return (
                 f"raftlog cannot replicate {', '.join(unlogged)}, which would be emptied on a host that crashes. "

@@ -62,6 +62,15 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return params | node_parameters()
         return params | direct_parameters() if self._is_direct else params
 
+    def application_parameters(self) -> dict[str, Any]:
+        """Return the parameters with which an application connects, even in a thread of the node."""
+        before = self._is_direct, self._has_node_role
+        self._is_direct = self._has_node_role = False
+        try:
+            return self.get_connection_params()  # a project's subclass may override it
+        finally:
+            self._is_direct, self._has_node_role = before
+
     @property
     def _is_replicated(self) -> bool:
         # Django uses a separate connection to the `postgres` database to create and drop test databases.

@@ -20,6 +20,7 @@ from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+from raftlog.backends.transaction import State
 from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions.database import NotReplicable
@@ -190,8 +191,22 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
         if transaction is not None and not transaction.internal_depth:
             raise NotReplicable("raftlog does not see the statements of this cursor; use connection.cursor()")
 
-    def transaction(self, *arguments: Any, **keywords: Any) -> NoReturn:
+    def transaction(self, *arguments: Any, **keywords: Any) -> Any:
+        if psycopg_internals.is_called_by_type_lookup():
+            return self._looking_up_type()
         raise NotReplicable("psycopg's own transactions would be committed only on this host; use atomic()")
+
+    @contextmanager
+    def _looking_up_type(self) -> Iterator[None]:
+        """Let psycopg read the catalog of this host's server, as pgvector's register_vector() has it do.
+
+        The adapters that are then registered work on the primary too (sessions/type_oids.py).
+        """
+        transaction = self.local_transaction
+        if transaction.state is State.IDLE:
+            transaction.wait_until_fresh(lambda lease: 0)  # a change to the schema marks everything
+        with transaction.internal(), super().transaction():
+            yield
 
     def tpc_begin(self, xid: Any) -> NoReturn:
         raise NotReplicable(TWO_PHASE_REFUSAL)

@@ -5,6 +5,7 @@ psycopg may change these in any release. tests/backends/postgresql/test_psycopg_
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -134,6 +135,11 @@ class HookedConnection(psycopg.Connection[Any]):
     def _start_query(self) -> PQGen[None]:
         self.before_statement()
         return super()._start_query()
+
+
+def is_called_by_type_lookup() -> bool:
+    """Return whether the caller's caller is TypeInfo.fetch(), which runs one query in a transaction of its own."""
+    return sys._getframe(2).f_globals.get("__name__") == "psycopg._typeinfo"
 
 
 def call_notice_handlers(connection: psycopg.Connection[Any], notice: Diagnostic) -> None:

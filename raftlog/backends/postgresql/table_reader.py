@@ -16,12 +16,14 @@ from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields, record
 from raftlog.backends.postgresql.primary.gate import begin_consistent, has_interrupted_commit
+from raftlog.backends.postgresql.schema import definitions
 from raftlog.backends.postgresql.schema.column_types import identifier
 from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA, computed_values
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import own_schema
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.reading import BaseSnapshot
+from raftlog.operations.divergence.definitions import Definitions
 
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -49,6 +51,14 @@ class TableReader:
 
     def has_interrupted_commit(self) -> bool:
         return has_interrupted_commit(self._connection)
+
+    def definitions(self) -> Definitions:
+        """Describe all objects. That locks tables, so this fails rather than risk a deadlock with a migration."""
+        with self.snapshot() as snapshot:
+            self._cursor.execute("SET LOCAL lock_timeout = 100")
+            described = definitions.describe(self._cursor, definitions.inventory(self._cursor))
+            major_version = definitions.major_version(self._cursor)
+            return Definitions(snapshot.schema_index, major_version, definitions.digests(described))
 
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
@@ -80,6 +90,11 @@ class Snapshot(BaseSnapshot):
         index: int = self._value(f"SELECT applied_index FROM {self._versions.schema_prefix}raftlog_appliedindex")
         return index
 
+    @property
+    def schema_index(self) -> int:
+        """The last entry that has changed the schema."""
+        return self._versions.positions().last_schema
+
     def _value(self, sql: str, *parameters: object) -> Any:
         row = self._cursor.execute(sql.encode(), parameters).fetchone()
         assert row is not None
@@ -94,8 +109,12 @@ class Snapshot(BaseSnapshot):
         names: list[str] = self._schema.table_names()
         return names
 
+    def unreplicated_tables(self) -> list[str]:
+        names: list[str] = self._schema.unreplicated_table_names()
+        return names
+
     def computing_tables(self) -> list[str]:
-        """Materialized views are among them, because a host that installs a snapshot runs their queries again."""
+        """Materialized views are among them, because they have no fingerprints."""
         views = [self._schema.name(*view) for view in self._cursor.execute(_FILLED_VIEWS).fetchall()]
         return sorted([*super().computing_tables(), *views])
 

@@ -6,7 +6,8 @@ only a warning, because nodes are started one at a time. So is anything that it 
 such as files beside the database and local caches.
 
 With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
-that a server's postgresql.conf and pg_hba.conf lack are printed below the table.
+that a server's postgresql.conf and pg_hba.conf lack are printed below the table. The hosts also compare the
+definitions of their tables and other objects.
 
 The primary's server has a session for each connection of every host. To check that max_connections is enough for your
 busiest moment, pass --processes and --threads. Otherwise only the connections that are open now are counted.
@@ -40,6 +41,7 @@ from raftlog.management.output import Output, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.elsewhere import find_member
 from raftlog.operations.backup.local_state import find_local_state
+from raftlog.operations.divergence.definitions import compare_members
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.status import in_directory
 from raftlog.snapshots.unreplicated import refuse_unreplicated
@@ -192,7 +194,17 @@ def check_servers(settings: Settings, timeout: float, processes: int, threads: i
             missing[node_id] = lines
         rows += [(what, *each) for each in server_results(settings, sorted(clients), server, attempts[node_id])]
         rows += [(f"connections to {node_id}", *each) for each in limit_results(server, applications, len(members))]
-    return rows, missing
+    return rows + definition_rows(settings, members), missing
+
+
+def definition_rows(settings: Settings, members: dict[str, str]) -> list[Row]:
+    report = compare_members(settings, members)
+    if len(report.compared) < 2:
+        return []
+    rows: list[Row] = [
+        (f"definitions on {node_id}", FAILED, f"{text}.") for node_id, text in report.sentences().items()
+    ]
+    return rows or [("definitions", OK, f"the same on {', '.join(report.compared)}")]
 
 
 def limit_results(server: ServerInfo, applications: int, members: int) -> Iterator[tuple[str, str]]:

@@ -5,7 +5,7 @@ report shows the table, the keys, both values and the entry at which they diverg
 locally are compared too: generated columns, index expressions and materialized views.
 
 Without --tables, each node also lists the replicated files that were removed, added or resized in its MEDIA_ROOT
-without the storage. Their contents are not compared.
+without the storage. Their contents are not compared. On PostgreSQL, the definitions of all objects are compared too.
 
 examples:
   manage.py raft digest
@@ -14,7 +14,7 @@ examples:
 
 exit codes:
   0  all nodes are identical
-  1  rows or files differ, or nothing could be compared; fix rows with `manage.py raft repair --database` on its host
+  1  rows, definitions or files differ, or nothing could be compared; the output says how to fix that
   2  the nodes that could be compared are identical; others did not respond or have stopped applying entries
 """
 
@@ -23,6 +23,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from django.core.management.base import CommandParser
+from django.db import connections
 
 from raftlog.conf import Settings, load_settings
 from raftlog.management.output import ITEMS, Output, table
@@ -36,6 +37,7 @@ from raftlog.operations.divergence.cluster_digest import (
     report,
     sentence,
 )
+from raftlog.operations.divergence.definitions import DefinitionReport, compare_members
 from raftlog.operations.inspection.entries import plain
 from raftlog.operations.status.report import MemberStatus
 from raftlog.uploads.media import is_configured
@@ -61,9 +63,15 @@ def run(options: dict[str, Any], output: Output) -> int:
     checks_files = is_configured() and not options["tables"]
     files = {each: changed_files(settings, status.members[each]) for each in compared if checks_files}
     files = {node_id: changed for node_id, changed in files.items() if changed["count"]}
-    exit_code = DIFFERENT if files else found["exit_code"]
-    output.result(plain(found | {"files": files, "exit_code": exit_code}))
-    show(found, output)
+    definitions = DefinitionReport([], [])
+    if connections[settings.database].vendor == "postgresql" and not options["tables"]:
+        definitions = compare_members(settings, {each: status.members[each].address for each in compared})
+    exit_code = DIFFERENT if files or definitions.differences else found["exit_code"]
+    differing = [each._asdict() for each in definitions.differences]
+    output.result(plain(found | {"files": files, "definitions": differing, "exit_code": exit_code}))
+    show(found, output, differs_otherwise=bool(files or definitions.differences))
+    for text in definitions.sentences().values():
+        output.line(f"{text[0].upper()}{text[1:]}.", style="bold red")
     show_files(files, output)
     return int(exit_code)
 
@@ -92,7 +100,7 @@ def progress_of(members: list[MemberDigest]) -> tuple[int, None, str]:
     return sum(each.status.get("rows", 0) for each in members), None, states
 
 
-def show(found: dict[str, Any], output: Output) -> None:
+def show(found: dict[str, Any], output: Output, *, differs_otherwise: bool) -> None:
     rows = []
     for node_id, node in found["nodes"].items():
         rows.append([node_id, node["index"], node["rows"], node["result"], node["error"] or node["standing"]])
@@ -100,4 +108,6 @@ def show(found: dict[str, Any], output: Output) -> None:
     for difference in found["differences"]:
         for line in difference_lines(difference, found["reference"]):
             output.line(line)
-    output.line(sentence(found), style="green" if not found["exit_code"] else "bold red")
+    output.line(
+        sentence(found, differs_otherwise=differs_otherwise), style="green" if not found["exit_code"] else "bold red"
+    )

@@ -341,7 +341,8 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
     return lines
 
 
-def sentence(found: dict[str, Any]) -> str:
+def sentence(found: dict[str, Any], *, differs_otherwise: bool = False) -> str:
+    """Summarize a report. With `differs_otherwise`, the hosts have different files or definitions."""
     rows = sum(each["rows"] for each in found["tables"].values())
     if found["reference"] is None:
         return "No node could hash its rows. Fix the problems in the table, then compare again."
@@ -356,7 +357,8 @@ def sentence(found: dict[str, Any]) -> str:
         if not found["majority"]:
             return f"The data differs ({nodes}) and no majority agrees. Decide which copy is right before repairing."
         return f"The data on {nodes} differs from the majority's. To rebuild it there: manage.py raft repair --database"
-    text = f"{', '.join(found['identical'])} are identical at entry {found['index']}"
+    verdict = "have the same rows" if differs_otherwise else "are identical"
+    text = f"{', '.join(found['identical'])} {verdict} at entry {found['index']}"
     text += f": {len(found['tables'])} tables, {rows:,} rows"
     return (
         f"{text}; {', '.join(found['incomplete'])} could not be compared there." if found["incomplete"] else f"{text}."

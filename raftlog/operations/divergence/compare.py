@@ -21,11 +21,12 @@ from typing import Any, Final
 import msgspec
 from django.db import connections
 
-from raftlog.apply.held import Held
+from raftlog.apply.held import EntryPrimary, Held
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.port import port_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.operations.divergence.definitions import Definitions
 from raftlog.operations.divergence.differences import ANSWERS, Diagnoser, Divergence, TableReader
 from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.raft.server.component import Component, Request, request
@@ -139,6 +140,15 @@ class Comparison(Component):
         reader: TableReader = port_of(connections[self._machine.alias]).table_reader()
         return reader
 
+    def read_definitions(self) -> Definitions:
+        """PostgreSQL: describe this host's objects. Raises RaftlogError."""
+        try:
+            with closing(port_of(connections[self._machine.alias]).table_reader()) as reader:
+                definitions: Definitions = reader.definitions()
+        except self.driver_error as error:
+            raise RaftlogError(f"its definitions cannot be read now: {str(error).strip()}") from error
+        return definitions
+
     # The compare thread
 
     def _compare_main(self, set_status: Callable[[str], None]) -> None:
@@ -163,7 +173,10 @@ class Comparison(Component):
         """Run one round: decide the held or unconfirmed entry if there is one, and otherwise check each peer."""
         history = self._watch.history
         if (held := self._watch.held) is not None:
-            self._judge_held(history, held)
+            if held.primary is None:
+                self._judge_held(history, held)
+            else:
+                self._follow_primary(history, held, held.primary)
             return
         if index := self._watch.unconfirmed:
             self._judge(history, index, self._ask_all(index))
@@ -205,6 +218,30 @@ class Comparison(Component):
         if len(passed) > len(voters) // 2 and any(answer["at"] is None for answer in passed):
             reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
             watch.want_snapshot(history, held.index, f"{reason}: this host will fetch a snapshot from a peer")
+
+    def _follow_primary(self, history: History, held: Held, primary: EntryPrimary) -> None:
+        """Decide a held entry that PostgreSQL's primary may have committed (rule: the primary's result is final)."""
+        index, configuration = held.index, self._service.state.raft.configuration
+        answers = {peer: answer for peer, answer in self._ask_all(index).items() if not answer["diverged"]}
+        has_failed = {peer: answer["failed"] for peer, answer in answers.items() if answer["applied"] >= index}
+        if sources := [peer for peer in has_failed if not has_failed[peer]]:
+            reason = f"entry {index}: {held.cause.summary}. {sources[0]} has applied it, so this node pulls a snapshot"
+            self._watch.want_snapshot(history, index, reason)
+            return
+
+        # No host has the transaction if the primary's server has lost it, or if that member has been removed.
+        is_lost = primary.node_id == self._node_id and not primary.has_committed_here
+        may_decide = is_lost or primary.node_id not in configuration.servers
+        failing = {self._node_id, *(peer for peer, answer in answers.items() if answer["failed"])}
+        is_majority = len(failing & configuration.all_voters) > len(configuration.all_voters) // 2
+        if has_failed or (may_decide and is_majority):
+            self._watch.accept(index)
+            self._note_failure(held, [] if primary.node_id in configuration.servers else [primary.node_id])
+        elif primary.node_id != self._node_id:
+            self.undecided = (
+                f"entry {index} fails here, and waits for {primary.node_id}, which may have committed it as the "
+                f"primary. Only if that host will never return, run `manage.py raft remove {primary.node_id}`"
+            )
 
     def _note_failure(self, held: Held, silent: list[str]) -> None:
         """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged it."""

@@ -55,6 +55,9 @@ class Snapshot(Protocol):
     def tables(self) -> list[str]:
         """Tables that are replicated."""
 
+    def unreplicated_tables(self) -> list[str]:
+        """PostgreSQL: tables that another program has created on this server."""
+
     def columns(self, table: str) -> list[str]:
         """Names of the columns of an image."""
 
@@ -193,13 +196,14 @@ def remainder_of(snapshot: Snapshot, table: str, pause: Callable[[], None]) -> R
 
 
 def remainders(
-    reader: TableReader, pause: Callable[[], None], tables: Collection[str] = ()
+    reader: TableReader, pause: Callable[[], None], tables: Collection[str] = (), *, with_unreplicated: bool = True
 ) -> Iterator[tuple[str, int, Remainder]]:
     """Yield (table, applied index, remainder) for each of `tables`, or for all."""
     if not tables:
         with reader.snapshot() as snapshot:
             kept = snapshot.stored_fingerprints()
-            tables = sorted({*snapshot.tables(), *kept}) if kept else []
+            unreplicated = snapshot.unreplicated_tables() if with_unreplicated else []
+            tables = sorted({*snapshot.tables(), *kept, *unreplicated}) if kept else []
     for name in tables:
         while True:
             try:

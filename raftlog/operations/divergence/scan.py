@@ -120,7 +120,8 @@ class Scanner(Component):
                     fields = log_fields("scan_failed", node=self._node_id, reason=INTERRUPTED)
                     logger.warning("%s: %s", self._node_id, INTERRUPTED, extra=fields)
                     return False
-                for table, index, found in remainders(reader, pause, tables):
+                # Another program's table is reported with the definitions. Its rows matter once they would be lost.
+                for table, index, found in remainders(reader, pause, tables, with_unreplicated=before_snapshot):
                     if history is not self._watch.history and not before_snapshot:
                         return False  # the database was replaced
                     self._judge(table, changed_at or index, found)

@@ -222,6 +222,7 @@ class Host(Running):
         self.replica = Replica(database)
         self.replica.applier.node_id = self.node_id
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
+        self.alarms: list[str] = []  # why a node would have needed a snapshot, for each entry that gave it a reason
 
     def commit(self, write_set, body, applier=None, lock=None) -> ApplyResult:
         """Append the entry to the log. Returns its result once the primary and this host have applied it."""
@@ -260,6 +261,8 @@ class Host(Running):
             entries = self.cluster.entries[:upto]
             for index in range(len(self.apply_results) + 1, len(entries) + 1):
                 self.apply_results.append(self.replica.applier.apply_and_commit(index, entries[index - 1]))
+                if unexplained := self.replica.applier.unexplained:
+                    self.alarms.append(unexplained.summary)
                 self.replica.connection.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [index])
             return self.apply_results[-1] if self.apply_results else ApplyResult(ApplyStatus.APPLIED)
 
@@ -306,6 +309,7 @@ class Cluster:
         first.replica.assert_fingerprints()
         for host in others:
             host.catch_up()
+            assert host.alarms == []
             assert host.apply_results == first.apply_results
             assert contents(host.replica.connection) == contents(first.replica.connection)
 

@@ -1,9 +1,11 @@
 """Databases as the guide sets them up: an ordinary role owns them, and the node logs in as a role of its own."""
 
 import os
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from types import SimpleNamespace
+from unittest.mock import patch
 
+from raftlog.backends.postgresql.schema.ownership import assign_own_objects
 from tests.backends import postgresql
 
 # Each object with its owner and privileges. An ACL of NULL means the same as the default one.
@@ -34,6 +36,22 @@ def ordinary_roles(count):
     """
     with postgresql.parameter_privileges_locked():
         yield from _set_up(count)
+
+
+@contextmanager
+def ordinary_cluster(count):
+    """Yield a Cluster on such databases. `roles` has the roles' names, and `admins` a superuser's connections."""
+    replica = postgresql.Replica
+    with (
+        ordinary_roles(count) as (names, databases, admins),
+        patch.object(postgresql, "settings", lambda number, tables: databases[number]),
+        patch.object(postgresql, "Replica", lambda database: replica(database | {"USER": names.node})),
+        closing(postgresql.Cluster(count)) as cluster,
+    ):
+        cluster.roles, cluster.admins = names, admins
+        for host in cluster.hosts:
+            assign_own_objects(host.replica.connection.cursor(), names.site)
+        yield cluster
 
 
 def _set_up(count):

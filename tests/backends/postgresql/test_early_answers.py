@@ -18,6 +18,7 @@ from raftlog.apply.transactions.write_set import (
     Origin,
     Primary,
     Statement,
+    StatementResult,
     WriteSet,
     encode_write_set,
 )
@@ -55,7 +56,7 @@ class PrimaryNode(ApplyProgress):
             f"BEGIN; SET LOCAL raftlog.capture = off; INSERT INTO worded VALUES ('{gid}'); "
             f"SELECT raftlog.mark('{gid}', true); PREPARE TRANSACTION '{gid}'"
         )
-        return self.entry(*steps, flags=flags, origin=Origin(self.epoch, gid, {}, [], [], msgspec.msgpack.encode([])))
+        return self.entry(*steps, flags=flags, origin=Origin(self.epoch, gid, {}, [], msgspec.msgpack.encode([])))
 
     def note_visible(self, index, outcomes, epoch):
         self.epoch = epoch
@@ -122,6 +123,7 @@ def test_a_primary_that_holds_an_entry_closes_its_gate_before_it_lets_followers_
     epoch, watch = primary.epoch, primary.machine.watch
     watch.is_compared = True
     monkeypatch.setattr(watch, "hold", lambda held: primary.machine.stop())
+    statement = Statement("DROP TABLE missing", [], {}, StatementResult(15, {}, [], [], []))
     with suppress(ApplyStopped):
-        apply_all(primary.machine, [primary.entry(Statement("DROP TABLE missing", []), flags=HAS_STATEMENTS)])
+        apply_all(primary.machine, [primary.entry(statement, flags=HAS_STATEMENTS)])
     assert (primary.epoch, gate.Gate(primary.other).is_open(epoch)) == (0, False)

@@ -33,7 +33,7 @@ from tests.backends import postgresql
 from tests.waiting import wait_until
 
 PARENT, CHILD = range(2)
-ORIGIN = Origin(0, "", {}, [], [], msgspec.msgpack.encode([]))
+ORIGIN = Origin(0, "", {}, [], msgspec.msgpack.encode([]))
 TEXTS = ["plain", "", None, "it's", 'a "b", (c)', "back\\slash\\", "%s $1 {x}", "NULL", "é\n☃"]
 
 

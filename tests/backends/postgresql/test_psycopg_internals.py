@@ -5,11 +5,15 @@ from contextlib import closing
 
 import psycopg
 import pytest
+from django.db import transaction
 from psycopg.adapt import AdaptersMap, PyFormat
 from psycopg.pq import ExecStatus, Format
+from psycopg.types import TypeInfo
+from psycopg.types.enum import EnumInfo, register_enum
 from psycopg.types.json import Json
 
 from raftlog.backends.postgresql import psycopg_internals as internals
+from raftlog.exceptions import NotReplicable
 from tests import services
 from tests.architecture.source import PACKAGE
 
@@ -117,3 +121,21 @@ def test_no_other_module_of_the_engine_uses_a_private_attribute_of_another_objec
         if ast.unparse(node.value) not in ("self", "super()", "TransactionEntry")
     ]
     assert found == []
+
+
+def test_psycopg_can_look_up_a_type_but_its_transactions_stay_refused(hosts):
+    """pgvector's register_vector() does this with each new connection."""
+    one, other = hosts
+    one.run("CREATE TYPE mood AS ENUM ('good', 'bad')")
+    other.catch_up()
+    other.connection.ensure_connection()
+    raw = other.connection.connection
+    assert TypeInfo.fetch(raw, "missing") is None
+    info = EnumInfo.fetch(raw, "mood")
+    register_enum(info, raw)
+    assert other.run("SELECT 'good'::mood") == [(info.enum.good,)]
+    with transaction.atomic(other.alias):
+        assert TypeInfo.fetch(raw, "mood").oid == info.oid
+        assert other.run("SELECT 'bad'::mood") == [(info.enum.bad,)]
+    with pytest.raises(NotReplicable, match="use atomic"):
+        raw.transaction()

@@ -12,37 +12,29 @@ from raftlog.apply.transactions.write_set import Statement
 from raftlog.backends.postgresql.apply import confinement
 from raftlog.backends.postgresql.schema import role_survey, roles
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
-from raftlog.backends.postgresql.schema.ownership import assign_own_objects
 from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.exceptions import NodeUnavailable
 from raftlog.exceptions.database import NotReplicable
 from raftlog.operations.divergence.differences import remainders
 from raftlog.sql import large_statements
 from tests.backends import postgresql
-from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_roles
+from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_cluster
 
 FORCE = """ALTER TABLE note ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
 CREATE POLICY own ON note USING (tenant = current_setting('app.tenant', true))"""
 
 
 @pytest.fixture
-def cluster(django_db_blocker, monkeypatch):
-    """Two hosts with a table of two notes. `roles` has the roles' names, and `admins` a superuser's connections."""
-    with django_db_blocker.unblock(), ordinary_roles(2) as (names, databases, admins):
-        replica = postgresql.Replica
-        monkeypatch.setattr(postgresql, "settings", lambda number, tables: databases[number])
-        monkeypatch.setattr(postgresql, "Replica", lambda database: replica(database | {"USER": names.node}))
-        with closing(postgresql.Cluster(2)) as made:
-            made.roles, made.admins = names, admins
-            for host in made.hosts:
-                assign_own_objects(host.replica.connection.cursor(), names.site)
-            made.hosts[1].run(
-                "CREATE TABLE note (id serial PRIMARY KEY, tenant text); "
-                "INSERT INTO note (tenant) VALUES ('one'), ('two')"
-            )
-            yield made
-            made.assert_equal()
-            assert admins[0].execute(ACCESS_RULES).fetchall() == admins[1].execute(ACCESS_RULES).fetchall()
+def cluster(django_db_blocker):
+    """Two hosts with a table of two notes."""
+    with django_db_blocker.unblock(), ordinary_cluster(2) as made:
+        made.hosts[1].run(
+            "CREATE TABLE note (id serial PRIMARY KEY, tenant text); INSERT INTO note (tenant) VALUES ('one'), ('two')"
+        )
+        yield made
+        made.assert_equal()
+        first, second = (admin.execute(ACCESS_RULES).fetchall() for admin in made.admins)
+        assert first == second
 
 
 def on_follower(cluster, sql):

@@ -286,6 +286,7 @@ def with_functions(database):
         )
         if raw.info.server_version < 170000:  # later releases refuse this index
             raw.execute("CREATE INDEX inlined ON place (fits(name))")  # any plan for the table reads the body of fits()
+        raw.execute("SELECT raftlog.install(NULL)")  # as if the log had created the table
 
 
 def test_functions_that_call_others_without_a_schema_are_restored_unchanged(database, tmp_path):
@@ -301,8 +302,6 @@ def test_functions_that_call_others_without_a_schema_are_restored_unchanged(data
 
 def test_a_table_with_such_functions_can_be_truncated(database):
     with_functions(database)
-    with postgresql.connect(database.connection.settings_dict) as raw:
-        raw.execute("SELECT raftlog.install()")  # the triggers that capture
     database.run("TRUNCATE place")
     assert database.run("SELECT * FROM place") == []
 

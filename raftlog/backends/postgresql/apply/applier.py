@@ -50,25 +50,25 @@ from raftlog.apply.transactions.write_set import (
     UpkeepStatement,
     WriteSet,
 )
-from raftlog.backends.postgresql.apply import check_constraints, confinement
+from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.session_settings import SessionSettings
+from raftlog.backends.postgresql.apply.statements import StatementRepeater
 from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
 from raftlog.backends.postgresql.capture.proof import run_with_checksum
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.primary.gate import SCHEMA_CHANGES, Gate
+from raftlog.backends.postgresql.schema.definitions import Tracker
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import make_tables, transaction_block
 from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
-from raftlog.backends.postgresql.sql import rewriting
 
 BEGIN_APPLY: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
-# During a schema statement, the project's triggers fire as they did on the origin, and nothing is captured.
-_WITH_TRIGGERS: Final = f"SET LOCAL session_replication_role = origin; {SWITCH_OFF}"
+MAX_DIFFERENCES: Final = 5  # that are named in the reason for a snapshot
 _DUPLICATE: Final = 'duplicate key value violates unique constraint "{}"'
 
 _decode_groups = msgspec.msgpack.Decoder(list[Group]).decode
@@ -99,6 +99,8 @@ class TransactionApplier(BaseApplier):
         self._gate: Gate | None = None
         # The last epoch in which this server has lost a transaction, and has therefore closed its gate.
         self._lost_epoch = 0
+        # The transactions whose rows this server got with a copy of the primary's, although it has not applied them.
+        self.copied_commits: set[str] = set()
 
     def new_entry(self, index: int, write_set: WriteSet) -> TransactionEntry:
         return TransactionEntry(self, index, write_set)
@@ -147,6 +149,24 @@ class TransactionApplier(BaseApplier):
             gate.close()  # other transactions may have taken the locks that the lost one had
         self._lost_epoch = origin.epoch
         return False
+
+    def leave_copied_transactions(self) -> None:
+        """Unless this is the primary, end the transactions that a base backup of the primary has brought along.
+
+        Nothing else would end a prepared one, and its locks would block the log. Its entry has the same rows.
+        """
+        primary = self.versions.positions().primary
+        if primary is None or primary.node_id != self.node_id:
+            with self.gate() as gate:
+                gate.close()
+                self.copied_commits = gate.markers()
+            self.close()
+
+    def take_copied_commit(self, gid: str) -> bool:
+        """Return whether this server has got a transaction's rows with a base backup."""
+        if gid in self.copied_commits:
+            self._delete_marker(gid)
+        return gid in self.copied_commits
 
     def _delete_marker(self, gid: str) -> None:
         if self.cursor.defers:
@@ -245,7 +265,8 @@ class TransactionEntry(BaseEntry):
         self.versions = applier.versions
         self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
         self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
-        self._differing: list[str] = []  # the altered tables whose rows differ from the primary's
+        self._differences: list[str] = []  # how the result of its statements differs from the primary's
+        self._tracker: Tracker | None = None  # from its first statement on
 
     def run(self) -> ApplyResult:
         write_set = self.write_set
@@ -278,8 +299,10 @@ class TransactionEntry(BaseEntry):
         self.is_certified = True
         if self._is_primary(recent.primary):
             # Without a gid, it has only notified or used sequences, and its own connection commits it.
-            return not origin.gid or applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
-        return applier.has_rows
+            has_rows = not origin.gid or applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
+            applier.has_committed = has_rows
+            return has_rows
+        return applier.has_rows or applier.take_copied_commit(origin.gid)
 
     def _is_primary(self, primary: Primary | None) -> bool:
         return primary is not None and primary.node_id == self.applier.node_id
@@ -350,25 +373,18 @@ class TransactionEntry(BaseEntry):
         if self.cursor.defers:  # after a failure, the batch is applied again without deferring
             self.applier.merged.add(table_schema, step)
             return
-        writer = RowWriter(self.cursor, self.applier.rows, table_schema, may_differ=self.write_set.is_schema)
-        try:
-            check_constraints.write_rows(self.cursor, table_schema.oid, partial(writer.write, step))
-        except Refused:
-            # A statement may have computed other keys on this host. Then _record() adopts all rows of the primary.
-            if not any(each.is_whole and each.table == table_schema.name for each in self.write_set.altered):
-                raise
+        writer = RowWriter(self.cursor, self.applier.rows, table_schema)
+        check_constraints.write_rows(self.cursor, table_schema.oid, partial(writer.write, step))
 
     # Statements
 
     def _run_statement(self, step: Statement) -> None:
-        with confinement.runner(self.cursor, step) as execute:
-            self.cursor.execute(_WITH_TRIGGERS)
-            self.applier.settings.switch_to_origin(step.settings)
-            check_constraints.run_statement(self.cursor, step.sql, execute)
-            self.applier.settings.switch_back()
-        self.cursor.execute("SELECT raftlog.install()")
-        rewriting.rewrite_definitions(self.cursor)
-        self.schema.forget()
+        self._tracker = self._tracker or Tracker(self.cursor)
+        repeater = StatementRepeater(self.cursor, self.schema, self.applier.settings, self._tracker, step)
+        try:
+            repeater.repeat()
+        finally:
+            self._differences += repeater.differences
 
     def _replay(self, step: Replay) -> None:
         if (table_schema := self.schema.find(step.table)) is None:
@@ -398,14 +414,14 @@ class TransactionEntry(BaseEntry):
         for name in origin.replayed:
             versions.leave_unhashed(name, index)
         for altered in self.write_set.altered:
-            self._record_altered(altered, is_view=altered.table in origin.views, has_rows=has_rows)
+            self._record_altered(altered, has_rows=has_rows)
         versions.open().last_data = index
         if self.write_set.is_schema:
             versions.open().last_schema = index
             if not has_rows or self.applier.has_rows:
                 self.cursor.execute(f"SET CONSTRAINTS ALL IMMEDIATE; {SCHEMA_CHANGES}".encode())
 
-    def _record_altered(self, altered: Altered, *, is_view: bool, has_rows: bool) -> None:
+    def _record_altered(self, altered: Altered, *, has_rows: bool) -> None:
         """Make an altered table's rows equal to the primary's, if the entry has those, and set its versions."""
         name = altered.table
         unhashed = 0
@@ -414,8 +430,8 @@ class TransactionEntry(BaseEntry):
                 fingerprint = altered.sum or EMPTY
             else:
                 fingerprint = adopt(self.applier.rows, altered)
-                if fingerprint != altered.sum and not is_view:
-                    self._differing.append(name)
+                if fingerprint != altered.sum:
+                    self._differences.append(f"the rows of {name} differ")
         elif altered.is_unchanged:
             earlier = self.versions.table(name)
             fingerprint = earlier.fingerprint
@@ -424,13 +440,10 @@ class TransactionEntry(BaseEntry):
             fingerprint = EMPTY
             unhashed = self.index
 
-        if not is_view:  # a materialized view has no versions
-            self._altered[name] = fingerprint
-            index = self.index
-            table_versions = TableVersions(
-                changed=index, schema_changed=index, fingerprint=fingerprint, unhashed=unhashed
-            )
-            self.versions.set_table(name, table_versions)
+        self._altered[name] = fingerprint
+        index = self.index
+        table_versions = TableVersions(changed=index, schema_changed=index, fingerprint=fingerprint, unhashed=unhashed)
+        self.versions.set_table(name, table_versions)
 
     def finish(self) -> tuple[bytes, list[Group]]:
         self.versions.end_entry(self.index)
@@ -438,16 +451,18 @@ class TransactionEntry(BaseEntry):
             return b"", []
         return encode_differences(origin.differences | self._altered), _decode_groups(origin.changes)
 
-    def other_rows(self) -> Unexplained | None:
-        tables = ", ".join(self._differing)
-        reason = f"the rows of {tables} differ from those on the primary"
-        return Unexplained(tables, None, reason, is_refusal=True) if self._differing else None
+    def other_result(self) -> Unexplained | None:
+        if not self._differences:
+            return None
+        more = len(self._differences) - MAX_DIFFERENCES
+        listed = "; ".join(self._differences[:MAX_DIFFERENCES]) + (f"; and {more} more" if more > 0 else "")
+        return Unexplained("", None, f"its result differs from the primary's ({listed})", is_refusal=True)
 
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
         """Report a refusal as divergence if the entry is certified, because the primary has accepted it."""
         tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
         table, key = row or (tables, None)
-        return Unexplained(table, key, reason) if self.is_certified else None
+        return (self.other_result() or Unexplained(table, key, reason)) if self.is_certified else None
 
 
 def _epoch_of(primary: Primary | None) -> int:

@@ -14,7 +14,7 @@ import psycopg
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort
 from raftlog.apply.transactions.results import ApplyResult
-from raftlog.apply.transactions.write_set import Notifications, WriteSet, decode_write_set
+from raftlog.apply.transactions.write_set import Notifications, Primary, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.apply.batching_cursor import MetadataCursor
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
@@ -64,6 +64,8 @@ class ApplyPort(TransactionPort):
         if connection.info.server_version >= 170000:
             transaction.execute_internally("SET transaction_timeout = 0")
         self.applier.node_id = load_settings().node_id
+        with transaction.internal():
+            self.applier.leave_copied_transactions()
         self.applier.on_error = partial(retry_without_unfinished_indexes, connection)
         transaction.unblocker = Unblocker(connection)
         transaction.unblocker.start()
@@ -119,10 +121,17 @@ class ApplyPort(TransactionPort):
         return any(isinstance(step, Notifications) and not notified.isdisjoint(step.sent) for step in write_set.steps)
 
     def primary_epoch(self) -> int:
+        primary = self._primary()
+        return primary.epoch if primary is not None and primary.node_id == self.applier.node_id else 0
+
+    def primary_id(self) -> str:
+        primary = self._primary()
+        return primary.node_id if primary is not None else ""
+
+    def _primary(self) -> Primary | None:
         with self._transaction.internal():
             self._ensure_open()
-            primary = self.applier.versions.open().primary
-        return primary.epoch if primary is not None and primary.node_id == self.applier.node_id else 0
+            return self.applier.versions.open().primary
 
     def may_commit_later(self) -> bool:
         return self.applier.may_commit_later

@@ -74,7 +74,7 @@ def suspended(cursor: psycopg.Cursor[Any], tables: Sequence[int]) -> Iterator[bo
 
 def write_rows(cursor: psycopg.Cursor[Any], table: int, write: Callable[[], object]) -> None:
     """Call `write`. If the database rejects its rows, call it again with the constraints of that table suspended."""
-    if (error := _attempt(cursor, write)) is not None:
+    if (error := attempt(cursor, write)) is not None:
         with suspended(cursor, [table]) as is_suspended:
             if not is_suspended:
                 raise error
@@ -83,7 +83,7 @@ def write_rows(cursor: psycopg.Cursor[Any], table: int, write: Callable[[], obje
 
 def run_statement(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> None:
     """Run a schema statement. One that only adds or validates a CHECK succeeds even if rows violate that by now."""
-    error = _attempt(cursor, partial(execute, sql))
+    error = attempt(cursor, partial(execute, sql))
     if error is not None and not _run_without_validation(cursor, sql, execute):
         raise error
 
@@ -123,10 +123,10 @@ def _mark_valid(cursor: psycopg.Cursor[Any], named: ConstraintName) -> None:
     if cursor.execute(_MAY_UPDATE_CATALOG).fetchall()[0][0]:
         cursor.execute(_SQL["mark_valid"], named._asdict())
     else:
-        _attempt(cursor, partial(cursor.execute, f"{named.alter} VALIDATE CONSTRAINT {named.name}".encode()))
+        attempt(cursor, partial(cursor.execute, f"{named.alter} VALIDATE CONSTRAINT {named.name}".encode()))
 
 
-def _attempt(cursor: psycopg.Cursor[Any], run: Callable[[], object]) -> psycopg.Error | None:
+def attempt(cursor: psycopg.Cursor[Any], run: Callable[[], object]) -> psycopg.Error | None:
     """Call `run` in a savepoint. If the database rejects one of its statements, roll back and return the error."""
     cursor.execute("SAVEPOINT raftlog_attempt")
     try:

@@ -96,7 +96,7 @@ class MergedSteps:
         return self._tables[table]
 
     def _writer(self, table: PostgreSQLTable) -> RowWriter:
-        return RowWriter(self._cursor, self._rows, table, may_differ=False)
+        return RowWriter(self._cursor, self._rows, table)
 
 
 def _can_merge(table: PostgreSQLTable, step: Updates) -> bool:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash
@@ -27,17 +27,12 @@ def carries_old_rows(table: PostgreSQLTable, step: Updates | Deletes) -> bool:
 
 
 class RowWriter:
-    """Writes to one table.
+    """Writes to one table."""
 
-    With `may_differ`, an old row need only have the right key. A schema entry needs that, because its statements may
-    compute other values on this host, and the primary's values are adopted only at its end.
-    """
-
-    def __init__(self, cursor: BatchingCursor, rows: TableRows, table: PostgreSQLTable, *, may_differ: bool) -> None:
+    def __init__(self, cursor: BatchingCursor, rows: TableRows, table: PostgreSQLTable) -> None:
         self._cursor = cursor
         self._rows = rows
         self._table = table
-        self._may_differ = may_differ
         self._key_width = len(table.key)  # a step's row has the key, the old row's hash and the new values
 
     def write(self, step: Inserts | Updates | Deletes) -> None:
@@ -107,26 +102,19 @@ class RowWriter:
     def _find(self, rows: list[list[Any]]) -> list[StoredRow]:
         """Return a different stored row for each of `rows`. The hash tells apart those that share a deferrable key."""
         keys = [tuple(row[: self._key_width]) for row in rows]
+        found = self._rows.find(self._table, keys)
         by_hash = defaultdict(list)
-        for stored in self._rows.find(self._table, keys):
+        for stored in found:
             by_hash[row_hash(stored.image)].append(stored)
         matches = []
-        for row in rows:
+        for key, row in zip(keys, rows, strict=True):
             with_same_hash = by_hash.get(row[self._key_width])
-            matches.append(with_same_hash.pop() if with_same_hash else None)
+            if not with_same_hash:
+                self._refuse(key, exists=any(self._table.key_of(stored.image) == key for stored in found))
+            matches.append(with_same_hash.pop())
+        return matches
 
-        unmatched_by_key = defaultdict(list)
-        for unmatched in by_hash.values():
-            for stored in unmatched:
-                unmatched_by_key[self._table.key_of(stored.image)].append(stored)
-        return [
-            match or self._take_differing(key, unmatched_by_key[key]) for key, match in zip(keys, matches, strict=True)
-        ]
-
-    def _take_differing(self, key: tuple[Any, ...], with_key: list[StoredRow]) -> StoredRow:
-        """No stored row has the expected hash. Take one of `with_key` if rows may differ, or else raise Refused."""
-        if with_key and self._may_differ:
-            return with_key.pop()
+    def _refuse(self, key: tuple[Any, ...], *, exists: bool) -> NoReturn:
         name = self._table.name
-        problem = "differs from what the transaction saw" if with_key else "no longer exists"
+        problem = "differs from what the transaction saw" if exists else "no longer exists"
         raise Refused(ApplyStatus.CONFLICT, f"row {key_without_secrets(key)} of table {name} {problem}", (name, key))

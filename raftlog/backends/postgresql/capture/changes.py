@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -30,6 +31,7 @@ from raftlog.apply.transactions.write_set import (
     Notifications,
     Replay,
     SearchPath,
+    SequencePositions,
     Statement,
 )
 from raftlog.backends.postgresql.capture.stack import EMPTY, INCOMPLETE, Change, ChangeStack
@@ -38,10 +40,13 @@ from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Sch
 from raftlog.exceptions.database import NotReplicable
 
 # What the write set needs besides rows. The server reports only a note's number, at its place among the rows.
-Note = Statement | Replay | Notifications | EndOfCall
+Note = Statement | Replay | Notifications | EndOfCall | SequencePositions
+BEGIN_SCHEMA_STATEMENT: Final = "SET LOCAL raftlog.rows_left = 'schema'"
+END_SCHEMA_STATEMENT: Final = "SET LOCAL raftlog.rows_left = ''"
 START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # begins capture, without fixing the transaction's snapshot
 # All notifications are reported as the note with this number, with the channel in `before` and the payload in `after`.
 _NOTIFICATION: Final = 0
+_END_OF_STATEMENT: Final = 1  # the note that follows the rows of each schema statement
 _NOTIFICATIONS_PER_STEP: Final = 250  # each has up to 8 kB
 _NOTE: Final = "S"  # values of Change.kind
 _TRUNCATE: Final = "T"
@@ -57,18 +62,30 @@ RowCounts = dict[int, dict[str, int] | None]
 _decode_counts = msgspec.json.Decoder(RowCounts).decode
 
 
+@dataclass(frozen=True)
+class PendingStatement:
+    """A schema statement that has its place among the rows, but is not described yet."""
+
+    number: int  # of its note
+    truncated: set[int] = field(default_factory=set)  # the OIDs of the tables that it has truncated
+
+
 class Capture:
     """The changes of one connection's transaction."""
 
     def __init__(self, cursor: Cursor, schema: Schema) -> None:
         self._cursor = cursor
         self._schema = schema
-        self._last_note = _NOTIFICATION  # the number of the newest note; it only grows
+        self._last_note = _END_OF_STATEMENT  # the number of the newest note; it only grows
         # psycopg's notice handler calls the project's handlers, which must not see the triggers' messages.
         pgconn = cursor.connection.pgconn
         self._psycopg_handler = pgconn.notice_handler
         pgconn.notice_handler = self._on_notice
         self.clear()
+
+    def close(self) -> None:
+        """Stop receiving the triggers' messages."""
+        self._cursor.connection.pgconn.notice_handler = self._psycopg_handler
 
     def clear(self) -> None:
         # Whether anything was captured since clear(), even if rolled back.
@@ -79,6 +96,9 @@ class Capture:
         self._stack = ChangeStack()
         self._failure: BaseException | None = None  # why the stack is incomplete
         self._notes: dict[int, Note] = {_NOTIFICATION: Notifications([])}  # by number
+        self._pending: PendingStatement | None = None  # the last result of begin_statement()
+        # The note of a schema statement -> the tables whose rows it sends whole, or that it has dropped.
+        self._replaced: dict[int, frozenset[int]] = {}
         # (the note of the last schema statement before a row, the OID of the row's table) -> the table at that time
         self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}
 
@@ -101,6 +121,8 @@ class Capture:
         is_notification = change.kind == _NOTE and change.number == _NOTIFICATION
         self.has_writes |= not is_notification
         self.has_notifications |= is_notification
+        if change.kind == _TRUNCATE and self._pending is not None:
+            self._pending.truncated.add(change.number)
         self._stack.unwind(previous_top)
         self._stack.push(change)
 
@@ -113,11 +135,24 @@ class Capture:
         """Note a statement, or the end of a call, among the captured rows."""
         self._last_note += 1
         self._notes[self._last_note] = what
-        self._cursor.execute(f"SELECT raftlog.add('S', {self._last_note}, NULL, NULL)".encode())
+        self._cursor.execute(_report(self._last_note).encode())
+
+    def begin_statement(self) -> PendingStatement:
+        """Call this directly before a schema statement. Without end_statement(), the transaction cannot commit."""
+        self._last_note += 1
+        self._pending = PendingStatement(self._last_note)
+        self._cursor.execute(f"{_report(self._last_note)}; {BEGIN_SCHEMA_STATEMENT}".encode())
+        return self._pending
+
+    def end_statement(self, pending: PendingStatement, statement: Statement, replaced: frozenset[int]) -> None:
+        """Describe the statement. What it has written to the tables with the OIDs `replaced` is left out."""
+        self._cursor.execute(f"{_report(_END_OF_STATEMENT)}; {END_SCHEMA_STATEMENT}".encode())
+        self._replaced[pending.number] = replaced
+        self._notes[pending.number] = statement
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Wrap a statement that runs on every host, so that its rows are not captured."""
+        """Wrap a large statement that runs on every host, so that its rows are not captured."""
         self._cursor.execute("SET LOCAL raftlog.rows_left = off")
         yield
         self._cursor.execute("SET LOCAL raftlog.rows_left = ''")
@@ -135,10 +170,17 @@ class Capture:
     def before_statement(self) -> None:
         """Resolve the schemas of the rows captured so far, because the next statement may change them."""
         if self.has_changes:
-            self.verify(self._read_top())
+            self.discard_rolled_back()
             for _ in self._with_schemas():  # fills _old_schemas
                 pass
         self._schema.forget()
+
+    def discard_rolled_back(self) -> None:
+        self.verify(self._read_top())
+
+    def take_changes_backwards(self) -> Iterator[Change]:
+        """After verify(), remove and yield the changes to tables, beginning with the newest."""
+        return (change for change in self._stack.take_backwards() if change.kind != _NOTE)
 
     def verify(self, top: str) -> None:
         """Discard what was rolled back, given the value of raftlog.capture. Raises an error if changes are missing."""
@@ -186,17 +228,28 @@ class Capture:
     def _with_schemas(self) -> Iterator[tuple[Change, PostgreSQLTable | Note]]:
         """Yield each change, with its note or its table's schema at the time."""
         last_statement = 0
+        replaced: frozenset[int] = frozenset()
         for change in self._stack:
+            if (change.kind, change.number) == (_NOTE, _END_OF_STATEMENT):
+                replaced = frozenset()
+                continue
             if change.kind == _NOTE:
                 if (note := self._notes.get(change.number)) is None:
                     raise NotReplicable(INCOMPLETE)
                 if isinstance(note, Statement):
                     last_statement = change.number
+                    replaced = self._replaced.get(change.number, frozenset())
                 yield change, note
+                continue
+            if change.number in replaced:
                 continue
             if (last_statement, change.number) not in self._old_schemas:
                 self._old_schemas[last_statement, change.number] = self._schema.table_by_oid(change.number)
             yield change, self._old_schemas[last_statement, change.number]
+
+
+def _report(note: int) -> str:
+    return f"SELECT raftlog.add('S', {note}, NULL, NULL)"
 
 
 def _text(notice: PGresult, field: DiagnosticField) -> str:

@@ -13,11 +13,34 @@ EXCEPTION WHEN object_not_in_prerequisite_state THEN
     RETURN false;
 END $$;
 
+-- name: is_uncaptured_write
+-- The condition that the transaction, which has locked pg_class c, may have changed its rows without capture.
+--
+-- An exclusive lock resets the counts, and may stand for a TRUNCATE. It is harmless on raftlog's own tables, because
+-- other checks cover those, and on an extension's, whose script every host runs. So is an extension's unlogged table,
+-- and the one in which pg_repack notes the changes to a table that it is rebuilding on this server.
+c.relkind = 'r'
+AND (SELECT count(*) FROM pg_trigger WHERE tgrelid = c.oid AND tgname IN ({{ own_trigger_names }}) AND tgenabled = 'A') < 4
+AND c.relpersistence <> 't'
+AND c.relnamespace <> 'raftlog'::regnamespace
+AND (
+    is_exclusive AND c.relname NOT IN ({{ own_table_names }})
+    OR pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
+        + pg_stat_get_xact_tuples_deleted(c.oid) > 0
+)
+AND NOT (
+    (is_exclusive OR c.relpersistence = 'u')
+    AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
+)
+AND c.oid::regclass::text !~ '^repack\.log_[0-9]+$'
+
 -- name: transaction_effects
 -- Both results are JSON or NULL. `sequences` is SequencePositions.positions. `counts` has the rows of each kind by the
 -- OID of their table, or null for a table that may have been truncated or dropped, because that resets its counts.
 CREATE OR REPLACE FUNCTION raftlog.transaction_effects(OUT sequences text, OUT counts text)
 {{ options }} AS $$
+DECLARE
+    uncaptured text;
 BEGIN
     WITH locked AS MATERIALIZED (
         SELECT relation, bool_or(mode = 'AccessExclusiveLock') AS is_exclusive
@@ -50,6 +73,19 @@ BEGIN
                 ) END
             )
             FROM locked
+        ),
+        (
+            SELECT min(relation::regclass::text)
+            FROM locked
+            -- Without OFFSET 0, the planner could scan all of pg_class.
+            WHERE EXISTS (SELECT FROM pg_class c WHERE c.oid = relation AND {{ is_uncaptured_write }} OFFSET 0)
         )
-    INTO sequences, counts;
+    INTO sequences, counts, uncaptured;
+
+    IF uncaptured IS NOT NULL THEN
+        RAISE EXCEPTION USING ERRCODE = '{{ not_capturing }}', MESSAGE = format(
+            'the transaction was rolled back, because it has written to table %s, which raftlog does not replicate. '
+            'If another program has created that table, drop it there and create it through Django. If it belongs to '
+            'an extension, run CREATE EXTENSION IF NOT EXISTS through Django', uncaptured);
+    END IF;
 END $$;

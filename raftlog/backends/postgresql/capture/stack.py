@@ -82,6 +82,12 @@ class ChangeStack:
         if top != self._top:
             raise NotReplicable(INCOMPLETE)
 
+    def take_backwards(self) -> Iterator[Change]:
+        """Remove and yield each change, beginning with the newest."""
+        while self._newest:
+            yield self._newest[-1]
+            self._pop()
+
     @property
     def _top(self) -> str:
         return self._newest[-1].top if self._newest else EMPTY

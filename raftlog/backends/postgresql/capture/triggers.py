@@ -14,15 +14,19 @@ tells the client which changes have survived. Its values are:
 The triggers are enabled ALWAYS, so neither session_replication_role nor a subscription bypasses them.
 
 A second setting, `raftlog.rows_left`, is about one statement (rule: large statements). It is the number of rows that
-the statement may still change, `off` if it is replicated as SQL instead of as rows, and otherwise empty.
+the statement may still change, `off` if it is replicated as SQL instead of as rows, and otherwise empty. During a
+schema statement it is `schema`, and a truncated table is then reported without its rows.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
+
+import psycopg
 
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED
+from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.schema.table_schema import HAS_OWN_TRIGGER, IS_PROJECT_TABLE, OWN_TRIGGERS_SQL
 from raftlog.sql.files import load_sql
 
 # SQLSTATEs of the triggers' messages and errors.
@@ -42,7 +46,9 @@ _SQL: Final = load_sql(
     captured=CAPTURED,
     canonical_text=_CANONICAL_TEXT,
     many_rows=MANY_ROWS,
-    is_replicated=IS_REPLICATED,
+    is_project_table=IS_PROJECT_TABLE,
+    own_trigger_names=OWN_TRIGGERS_SQL,
+    has_own_trigger=HAS_OWN_TRIGGER,
 )
 
 
@@ -54,3 +60,11 @@ FUNCTIONS: Final = (
     _SQL["row_text"],
     _SQL["install"],
 )
+
+
+def install(cursor: psycopg.Cursor[Any], added: list[str] | None) -> None:
+    """Repair the triggers of the replicated tables, and give them to those `added`, or to all tables if that is None.
+
+    The names are in SQL (rule: replicated tables).
+    """
+    query(cursor, "SELECT raftlog.install(%s::regclass[])", added)

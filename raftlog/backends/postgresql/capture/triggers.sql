@@ -36,7 +36,7 @@ DECLARE
 BEGIN
     IF rows_left = '0' THEN
         RAISE EXCEPTION USING ERRCODE = '{{ many_rows }}', MESSAGE = 'raftlog restarts this statement, which is large';
-    ELSIF rows_left <> '' THEN
+    ELSIF rows_left NOT IN ('', 'schema') THEN
         rows_left := set_config('raftlog.rows_left', (rows_left::int - 1)::text, true);
     END IF;
     RETURN raftlog.add(kind, relation, CASE WHEN kind <> 'I' THEN before::text END,
@@ -61,6 +61,9 @@ BEGIN
         RETURN NULL;
     END IF;
     PERFORM raftlog.add('T', TG_RELID, NULL, NULL);
+    IF current_setting('raftlog.rows_left', true) = 'schema' THEN
+        RETURN NULL;
+    END IF;
     FOR image IN EXECUTE format('SELECT raftlog.row_text(t.*) FROM ONLY %s AS t', TG_RELID::regclass) LOOP
         PERFORM raftlog.add('D', TG_RELID, image, NULL);
     END LOOP;
@@ -76,9 +79,11 @@ SET search_path = pg_catalog, pg_temp AS 'BEGIN RETURN value::text; END';
 
 -- name: install
 -- Called after each schema statement, which may have created a table, or disabled or dropped raftlog's triggers.
+-- `added` are the tables that are replicated from now on. It is NULL in a new or adopted database, where all are.
+--
 -- A project's own triggers and rules must fire only where a transaction runs. So ENABLE ALWAYS becomes ENABLE, and
--- ENABLE REPLICA becomes DISABLE.
-CREATE OR REPLACE FUNCTION raftlog.install()
+-- ENABLE REPLICA becomes DISABLE. Those that another program has created, such as pg_repack, are left alone.
+CREATE OR REPLACE FUNCTION raftlog.install(added regclass[])
 RETURNS void
 LANGUAGE plpgsql
 SET search_path = pg_catalog, pg_temp SET jit = off AS $$
@@ -96,20 +101,27 @@ BEGIN
     -- A renamed trigger would capture each row a second time.
     FOR found_one IN
         SELECT tgrelid::regclass AS relation, tgname AS name FROM pg_trigger
-        WHERE tgfoid = ANY (own_functions) AND tgname !~ '^raftlog_(insert|update|delete|truncate)$'
+        WHERE tgfoid = ANY (own_functions) AND tgname NOT IN ({{ own_trigger_names }})
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', found_one.name, found_one.relation);
     END LOOP;
 
     -- Give each replicated table the triggers that it lacks.
     FOR found_one IN
+        WITH incomplete AS MATERIALIZED (
+            SELECT c.oid
+            FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+            WHERE c.oid >= 16384 AND c.oid NOT IN (
+                SELECT tgrelid FROM pg_trigger WHERE tgenabled = 'A' AND tgfoid = ANY (own_functions)
+                GROUP BY 1 HAVING count(*) = 4)
+            AND {{ is_project_table }} AND (added IS NULL OR c.oid = ANY (added) OR {{ has_own_trigger }}))
         SELECT c.oid::regclass AS relation, needed.*
-        FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace, (VALUES
+        FROM incomplete c, (VALUES
             ('raftlog_insert', 'INSERT', '''I'', NEW.tableoid, NEW, NEW'),
             ('raftlog_update', 'UPDATE', '''U'', NEW.tableoid, OLD, NEW'),
             ('raftlog_delete', 'DELETE', '''D'', OLD.tableoid, OLD, OLD'),
             ('raftlog_truncate', 'TRUNCATE', '')) AS needed (name, event, arguments)
-        WHERE {{ is_replicated }} AND NOT EXISTS (
+        WHERE NOT EXISTS (
             SELECT FROM pg_trigger t
             WHERE t.tgrelid = c.oid AND t.tgname = needed.name AND t.tgenabled = 'A' AND t.tgfoid = ANY (own_functions))
     LOOP
@@ -126,10 +138,11 @@ BEGIN
         SELECT tgrelid::regclass AS relation, tgname AS name, tgenabled AS fires, 'TRIGGER' AS kind
         FROM pg_trigger
         WHERE tgenabled IN ('A', 'R') AND NOT tgisinternal AND tgfoid <> ALL (own_functions)
+            AND (added IS NULL OR raftlog.is_written_here(xmin))
         UNION ALL
         SELECT ev_class::regclass, rulename, ev_enabled, 'RULE'
         FROM pg_rewrite
-        WHERE ev_enabled IN ('A', 'R')
+        WHERE ev_enabled IN ('A', 'R') AND (added IS NULL OR raftlog.is_written_here(xmin))
     LOOP
         EXECUTE format('ALTER TABLE %s %s %s %I', found_one.relation,
                        CASE found_one.fires WHEN 'A' THEN 'ENABLE' ELSE 'DISABLE' END, found_one.kind, found_one.name);

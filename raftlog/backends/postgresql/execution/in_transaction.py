@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import psycopg
 
 from raftlog.backends.postgresql.execution import schema_changes
@@ -64,8 +62,10 @@ def run_code(transaction: Transaction, call: Call) -> None:
     if isinstance(call.cursor, psycopg.ServerCursor) or call.info.word == "DECLARE":
         call.run_in(current.session)
         return
-    with suppress(stored_code.SchemaChanged):
+    try:
         with stored_code.observe(current):
             call.run_in(current.session)
         return
-    schema_changes.replicate_as_sql(transaction, call)
+    except stored_code.SchemaChanged as changed:
+        first_run = changed.first_run
+    schema_changes.replicate_as_sql(transaction, call, first_run)

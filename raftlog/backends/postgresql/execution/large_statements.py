@@ -83,9 +83,7 @@ def run(transaction: Transaction, call: Call) -> None:
             raise
     transaction.execute_internally("; ".join(["ROLLBACK TO raftlog_large", *_END_LIMIT]))
 
-    # Until the end of a schema entry, the values that it has computed may differ between hosts.
-    has_computed_values = current.altering is not None and current.altering.has_computed
-    if has_computed_values or not _replicate_as_sql(transaction, call):
+    if not _replicate_as_sql(transaction, call):
         call.run_in(session)
 
 

@@ -1,5 +1,9 @@
 """Runs a statement that changes the schema, and records its SQL for the other hosts to repeat (rule: schema entries).
 
+The entry also has the statement's result here, which the other hosts must reach (apply/statements.py): the definitions
+that it has changed, and the rows of the tables that it has filled. The rows that it writes elsewhere are captured as
+usual. A statement whose definitions would differ on another host is refused, as far as that can be told here.
+
 A statement that changes only temporary objects is not recorded, because those exist in just this session.
 """
 
@@ -7,21 +11,27 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.apply.transactions.write_set import Statement
+import msgspec
+import psycopg
+
+from raftlog.apply.transactions.write_set import SequencePositions, Statement, StatementResult
 from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.execution.call import Call
+from raftlog.backends.postgresql.capture.triggers import install
+from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captured
+from raftlog.backends.postgresql.schema import clock_constants, definitions
 from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
 from raftlog.backends.postgresql.schema.partition_bounds import with_stored_bounds
 from raftlog.backends.postgresql.schema.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.statements import without_concurrently
-from raftlog.backends.postgresql.transaction.aborting import abort_on_error, refuse_and_abort
+from raftlog.backends.postgresql.transaction.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
-from raftlog.backends.postgresql.transaction.stored_code import USES_TEMPORARY_OBJECTS
+from raftlog.backends.postgresql.transaction.stored_code import CHANGES_OWN_OBJECTS, USES_TEMPORARY_OBJECTS, FirstRun
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
+from raftlog.sql.tokens import Words, postgresql_tokens
 
 _SQL: Final = load_sql(__name__, is_unlogged=IS_UNLOGGED)
 
@@ -32,9 +42,19 @@ _READS_SETTING: Final = (
 _IS_UNLOGGED: Final = (
     "is unlogged, so it would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
 )
+_NEEDS_TEMPORARY: Final = "depends on a temporary object, which other hosts do not have. Make that object permanent"
 _EXECUTES_PREPARED: Final = (
     "a statement that changes the schema cannot EXECUTE a prepared statement, because other hosts do not have that. "
     "Write out its query instead"
+)
+_HAS_CURRENT_TIME: Final = (
+    "{} would contain the time at which this statement runs, which differs on each host. Write now() or CURRENT_DATE "
+    "for the time at which the definition is used, or pass the time as a parameter of the statement"
+)
+_NOT_REPEATABLE: Final = (
+    "the statement's code changes the schema differently each time it runs ({}), for example because it uses a value "
+    "from a sequence, so other hosts could not repeat it. Save the row or compute the value first, and then pass it to "
+    "a statement that changes the schema"
 )
 
 
@@ -45,34 +65,74 @@ def run(transaction: Transaction, call: Call) -> None:
     replicate_as_sql(transaction, call)
 
 
-def replicate_as_sql(transaction: Transaction, call: Call) -> None:
-    """Run a statement that every other host will also run."""
+def replicate_as_sql(transaction: Transaction, call: Call, first_run: FirstRun | None = None) -> None:
+    """Run a statement that every other host will also run. Stored code has a `first_run`, which was rolled back."""
     if call.info.runs_prepared:
         raise NotReplicable(_EXECUTES_PREPARED)
     current = transaction.current
     session = current.session
+    cursor, capture = session.cursor, session.capture
     sql = call.merged_sql()
 
-    session.capture.before_statement()
+    capture.before_statement()
+    _note_sequence_positions(session)
     altering = current.start_altering()
     settings = current.read_settings()
-    role_check = transaction.replication.role_check(session.cursor, transaction.log, settings)
-    with altering.statement(sql), session.capture.paused():
-        call.with_sql(sql).run_in(session)
+    role_check = transaction.replication.role_check(cursor, transaction.log, settings)
+    own_objects = definitions.own_objects(cursor)
+    altering.definitions.before_statement()
+    tables_before = altering.states()
+    inputs = altering.small_tables(first_run.locks, tables_before) if first_run else []
 
+    pending = capture.begin_statement()
+    call.with_sql(sql).run_in(session)
+
+    if not own_objects <= definitions.own_objects(cursor):
+        refuse_and_abort(session, CHANGES_OWN_OBJECTS)
     if role_check is not None and (refusal := role_check.refusal(sql, call.info)):
         refuse_and_abort(session, refusal)
-    transaction.execute_internally("SELECT raftlog.install()")
     _check_new_objects(session)
-    rewriting.rewrite_definitions(session.cursor)
+    if first_run is not None:
+        _check_same_result(session, first_run)
+    changed = altering.definitions.changed()
+    session.schema.forget()
+    sql = with_stored_bounds(session, sql)
+    if name := clock_constants.find(session, sql, changed, altering.given_moments):
+        refuse_and_abort(session, _HAS_CURRENT_TIME.format(name))
+    with aborting_on_refusal(session):
+        tables = altering.after_statement(sql, tables_before, pending.truncated)
+
+    install(cursor, list(map(session.schema.sql_name, tables.added)))
+    rewriting.rewrite_definitions(cursor)
     session.schema.forget()
 
-    sql = with_stored_bounds(session, sql)
+    result = StatementResult(
+        major_version=definitions.major_version(cursor),
+        definitions=definitions.digests(changed),
+        added_tables=tables.added,
+        inputs=inputs,
+        outputs=tables.rows,
+    )
+    capture.end_statement(pending, Statement(_for_other_hosts(sql, call), [], settings, result), tables.replaced)
+
+
+def _for_other_hosts(sql: str, call: Call) -> str:
     if call.info.word == "REFRESH":
         sql = without_concurrently(sql)
-    if call.info.is_rewritten:
-        sql = rewriting.rewritten(sql)
-    session.capture.note(Statement(sql, [], settings))
+    return rewriting.rewritten(sql) if call.info.is_rewritten else sql
+
+
+def _note_sequence_positions(session: Session) -> None:
+    """Keep a repeated statement from taking values that the transaction's earlier rows already have."""
+    if not session.capture.has_writes:
+        return
+    try:
+        positions = session.fetch_value("SELECT sequences FROM raftlog.transaction_effects()")
+    except psycopg.Error as error:
+        raise_if_not_captured(error)
+        raise
+    if positions:
+        session.capture.note(SequencePositions(msgspec.json.decode(positions, type=list[tuple[str, int, bool]])))
 
 
 def _check_new_objects(session: Session) -> None:
@@ -81,6 +141,16 @@ def _check_new_objects(session: Session) -> None:
         refuse_and_abort(session, f"{name} {_READS_SETTING}")
     for (name,) in query(session.cursor, _SQL["new_unlogged_relations"]):
         refuse_and_abort(session, f"{name} {_IS_UNLOGGED}")
+    for (name,) in query(session.cursor, _SQL["new_objects_that_need_temporary_ones"]):
+        refuse_and_abort(session, f"{name} {_NEEDS_TEMPORARY}")
+
+
+def _check_same_result(session: Session, first_run: FirstRun) -> None:
+    """Abort the transaction if code has not even given the same definitions twice on this server."""
+    first, second = first_run.definitions, definitions.written_by_transaction(session.cursor)
+    differing = [name for name in first.keys() | second.keys() if first.get(name) != second.get(name)]
+    if differing:
+        refuse_and_abort(session, _NOT_REPEATABLE.format(min(differing, key=lambda name: (len(name), name))))
 
 
 def _run_if_only_temporary(current: CurrentTransaction, call: Call) -> bool:
@@ -89,13 +159,19 @@ def _run_if_only_temporary(current: CurrentTransaction, call: Call) -> bool:
     Raises NotReplicable if it uses temporary objects to change permanent ones.
     """
     session = current.session
+    sql = call.merged_sql()
+    own_objects = definitions.own_objects(session.cursor)
     before = CatalogState(*session.fetch_row(f"SAVEPOINT raftlog_temporary; {STATE}"))
     with abort_on_error(session, "raftlog_temporary"):
-        call.with_sql(call.merged_sql()).run_in(session)
+        call.with_sql(sql).run_in(session)
+    if not own_objects <= definitions.own_objects(session.cursor):
+        session.run("ROLLBACK TO raftlog_temporary; RELEASE raftlog_temporary")
+        refuse_and_abort(session, CHANGES_OWN_OBJECTS)
     after = CatalogState(*session.fetch_row(STATE))
 
     temporary_names = [*before.temporary_names, *after.temporary_names]
-    uses_temporary = before.temporary != after.temporary or not call.info.words.isdisjoint(temporary_names)
+    names_temporary = not call.info.words.isdisjoint(temporary_names) or _names_temporary_schema(sql)
+    uses_temporary = before.temporary != after.temporary or names_temporary
     if uses_temporary and before.permanent == after.permanent and not after.changed_relations(before):
         session.run("RELEASE raftlog_temporary")
         session.has_temporary = True
@@ -107,3 +183,8 @@ def _run_if_only_temporary(current: CurrentTransaction, call: Call) -> bool:
         session.has_temporary = True
         raise NotReplicable(USES_TEMPORARY_OBJECTS)
     return False
+
+
+def _names_temporary_schema(sql: str) -> bool:
+    """That is the only way to call a temporary function."""
+    return Words(postgresql_tokens(sql)).has(("PG_TEMP",), (".",))

@@ -21,3 +21,15 @@ SELECT c.oid::regclass::text
 FROM pg_class c
 WHERE {{ is_unlogged }}
     AND age(c.xmin) <= 0;
+
+-- name: new_objects_that_need_temporary_ones
+-- An object that belongs to a table, such as a default, has no schema of its own, but its identity names the table's.
+SELECT format('%s %s', dependent.type, dependent.identity)
+FROM pg_depend,
+    pg_identify_object(classid, objid, objsubid) AS dependent,
+    pg_identify_object(refclassid, refobjid, 0) AS needed
+WHERE pg_my_temp_schema() <> 0
+    AND age(xmin) <= 0
+    AND deptype = 'n'
+    AND needed.schema ~ '^pg_temp'
+    AND coalesce(dependent.schema, dependent.identity) !~ 'pg_temp';

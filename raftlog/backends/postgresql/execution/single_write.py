@@ -16,7 +16,7 @@ import psycopg
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
 from raftlog.backends.postgresql.execution import large_statements
-from raftlog.backends.postgresql.execution.call import Call
+from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captured
 from raftlog.backends.postgresql.schema.table_schema import Schema
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
 from raftlog.backends.postgresql.sql.statements import StatementInfo
@@ -111,6 +111,7 @@ def _send(transaction: Transaction, call: Call) -> bool:
     try:
         transaction.prepare_with(partial(call.run_between, "; ".join(beginning)))
     except psycopg.Error as error:
+        raise_if_not_captured(error)
         if not _is_due_to_the_message(error):
             raise
         return False

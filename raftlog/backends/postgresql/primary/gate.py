@@ -222,6 +222,10 @@ class Gate:
                 )
         return bool(holders - exempt)
 
+    def markers(self) -> set[str]:
+        """Return the transactions that this server has committed, but whose entries it has not applied."""
+        return {gid for (gid,) in self._run("SELECT gid FROM raftlog.markers").fetchall()}
+
     def abandoned(self, seconds: float) -> list[str]:
         """Return the prepared transactions whose session has ended, or that are older than this."""
         return [gid for (gid,) in self._run(_SQL["abandoned_transactions"], seconds).fetchall()]

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from django.db import connections
-
 from raftlog.apply.transactions.write_set import Primary
 from raftlog.backends.postgresql.primary.probe import TIMEOUT, Failure, try_commit
 from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
@@ -64,7 +62,7 @@ class PrimaryProbe(Component):
         return dict.fromkeys(addresses, f"no answer within {SURVEY_TIMEOUT:g} s") | errors
 
     def _probe(self, node_id: str, address: str) -> Failure | None:
-        local_parameters = connections[self._alias].get_connection_params()
+        local_parameters = connection_parameters.application_parameters(self._alias)
         if node_id == self._node_id:
             # Bypass the pooler, because waiting in its queue while it is busy is not a failure.
             parameters = local_parameters | connection_parameters.direct_parameters()

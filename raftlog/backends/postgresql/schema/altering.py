@@ -1,16 +1,17 @@
 """Finds the tables that a transaction's schema statements have altered, so that its entry can describe them.
 
 They are found by asking the server, because functions can alter tables too. Other transactions may change the schema at
-the same time, so a table counts only if this one has locked it or written to it. Its rows are read only if they may
-differ between hosts, or if there are few (rule: the origin's rows).
+the same time, so a table counts only if this one has locked it. The rows of such a table are sent with the statement if
+they may differ between hosts (rule: the origin's rows). What a statement writes to any other table is captured.
 
 Runs in the connection's thread, which owns all fields.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from typing import Final, NamedTuple
 
 from psycopg import errors
@@ -20,28 +21,36 @@ from raftlog.apply.transactions.altered import KeptTable
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Altered
 from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.schema.definitions import Tracker
 from raftlog.backends.postgresql.schema.rows import TableRows
 from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
-from raftlog.backends.postgresql.schema.table_schema import HAS_ROWS, PostgreSQLTable
+from raftlog.backends.postgresql.schema.table_schema import HAS_OWN_TRIGGER, HAS_ROWS, PostgreSQLTable
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.replayable import computes
+from raftlog.backends.postgresql.sql.statements import extension_name
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words, postgresql_tokens
 
-_SQL: Final = load_sql(__name__, has_rows=HAS_ROWS)
+_SQL: Final = load_sql(__name__, has_rows=HAS_ROWS, has_own_trigger=HAS_OWN_TRIGGER)
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 _COLUMNS_AFTER: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
 _BECOME_OWNER: Final = "SELECT set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = %s"
-_HIDDEN_ROWS_REFUSAL: Final = (
-    "this transaction computes values in table {} while it changes the schema, and its role may not read all rows of "
-    "that table. Run it as the table's owner"
-)
+_ROW_LOCKS: Final = frozenset({"AccessShareLock", "RowShareLock", "RowExclusiveLock"})  # of reading and writing rows
 # A statement with one of these words may change a name that appears in the text of rows.
 _RENAMES: Final = ("RENAME", "SCHEMA", "ATTRIBUTE", "DROP", "DO", "CALL", "SELECT")
+
+_HIDDEN_ROWS_REFUSAL: Final = (
+    "this statement computes values in table {} while it changes the schema, and its role may not read all rows of "
+    "that table. Run it as the table's owner"
+)
 _SNAPSHOT_REFUSAL: Final = (
-    "this transaction computes values in table {} while it changes the schema, and its snapshot may not show all rows "
-    "of that table. Run it at READ COMMITTED"
+    "this statement computes values in table {} while it changes the schema, and the transaction's snapshot may not "
+    "show all rows of that table. Run it at READ COMMITTED"
+)
+_UNKNOWN_TABLE_REFUSAL: Final = (
+    "this statement changes the schema and uses table {}, which another program has created on this server, so other "
+    "hosts may not have it. Drop that table with the same program, and create it through Django"
 )
 
 
@@ -50,13 +59,35 @@ class _TableState(NamedTuple):
 
     schema: str
     table: str
+    is_view: bool  # a materialized view
+    is_replicated: bool  # the log has created it. Any materialized view counts as such
+    extension: str  # the extension to which it belongs, or ""
     column_count: int  # including dropped columns
     file_node: int  # changes when the table is rewritten, truncated or refreshed
     rows_written: int  # by this transaction
     columns: str  # a summary of their numbers and types
     enum_labels: list[str]  # of the enum types of its columns
     names_objects: bool  # the text of its rows depends on composite types, or on the names of database objects
-    is_locked: bool  # by this transaction, in a stronger mode than reading or writing rows takes
+    locks: list[str]  # the modes in which this transaction has locked it
+
+    @property
+    def is_locked(self) -> bool:
+        """Whether the transaction has locked it in a stronger mode than reading or writing rows takes."""
+        return not _ROW_LOCKS.issuperset(self.locks)
+
+
+TableStates = dict[int, _TableState]  # by OID
+
+
+class AlteredTables(NamedTuple):
+    """What one statement has done to tables."""
+
+    # The names of the tables that need raftlog's triggers.
+    added: list[str]
+    # The rows that the other hosts must have after the statement.
+    rows: list[Altered]
+    # The OIDs of those tables and of the dropped ones. What was captured of them is of no use.
+    replaced: frozenset[int]
 
 
 class Altering:
@@ -70,107 +101,150 @@ class Altering:
         self._old_names: dict[int, str] = {}
         # The tables whose row images a statement may have changed.
         self._changed: set[int] = set()
-        # The tables with values that may differ between hosts -> how many of their first columns have no such values.
-        self._computed: dict[int, int] = {}
+        # The dates and times that the text of the transaction's statements has given (clock_constants.py).
+        self.given_moments: set[str] = set()
 
-    @property
-    def has_computed(self) -> bool:
-        return bool(self._computed)
+    @cached_property
+    def definitions(self) -> Tracker:
+        """A transaction that only refreshes views in stored code needs none."""
+        return Tracker(self._cursor)
 
-    @contextmanager
-    def statement(self, sql: str) -> Iterator[None]:
-        """Wrap a schema statement, and note the tables that it has altered."""
-        before = self._states()
+    def states(self) -> TableStates:
+        return {oid: _TableState(*state) for oid, *state in query(self._cursor, _SQL["table_states"])}
+
+    # One statement
+
+    def after_statement(self, sql: str, before: TableStates, truncated: Collection[int]) -> AlteredTables:
+        """Note the tables that a statement has altered since states() returned `before`. Raises NotReplicable."""
         words = Words(postgresql_tokens(sql))
-        yield
-        after = self._states()
-        filled: set[int] = set()
-        redefined: set[int] = set()
-        for oid, old in before.items():
-            if (new := after.get(oid)) is None:
-                self._old_names.setdefault(oid, self._name(old))
-                continue
+        after = self.states()
+        self._refuse_unknown_tables(before, after)
+        known = {oid: state for oid, state in before.items() if state.is_replicated}
+        created = {oid for oid in after.keys() - before.keys() if after[oid].is_locked}
+        created |= _claimed_tables(words, after)
+        dropped = known.keys() - after.keys()
+        for oid in dropped:
+            self._note_altered(oid, known[oid])
+        self._old_names |= {oid: "" for oid in created if not after[oid].is_view}
+
+        changed = set(created)
+        for oid in known.keys() & after.keys():
+            old, new = known[oid], after[oid]
             # Renaming an enum label, for example, changes the text of rows without touching or locking their table.
             has_lost_labels = not set(old.enum_labels) <= set(new.enum_labels)
             has_other_text = has_lost_labels or (new.names_objects and words.has(_RENAMES))
             if not new.is_locked:
-                is_affected = has_other_text or new.rows_written != old.rows_written or new.schema != old.schema
-                if not is_affected:
+                if not has_other_text and new.schema == old.schema:
                     continue
                 self._lock(new)  # otherwise open transactions would commit rows that no longer fit
-            self._old_names.setdefault(oid, self._name(old))
-            if new.file_node != old.file_node or new.rows_written != old.rows_written:
-                filled.add(oid)
-            elif has_other_text or new.columns != old.columns:
-                redefined.add(oid)
-        for oid in after.keys() - before.keys():
-            if after[oid].is_locked:
-                self._old_names[oid] = ""
-                filled.add(oid)
-        self._note_rows(words, before, filled, redefined)
+            self._note_altered(oid, old)
+            is_filled = new.file_node != old.file_node or new.rows_written != old.rows_written or oid in truncated
+            if is_filled or has_other_text or new.columns != old.columns:
+                changed.add(oid)
+        self._changed |= changed
 
-    def note_refreshed(self, oid: int) -> None:
-        """Stored code has refreshed this materialized view, whose query may have other results on each host."""
-        self._old_names.setdefault(oid, self._name(self._states()[oid]))
-        self._changed.add(oid)
-        self._computed[oid] = 0
-
-    def _note_rows(self, words: Words, before: dict[int, _TableState], filled: set[int], redefined: set[int]) -> None:
-        """Note which tables may now have values that differ between hosts.
-
-        The statement has written rows into the tables `filled`, and changed the columns of those in `redefined`.
-        """
-        self._changed |= filled | redefined
-        suspects = filled if self._computed else set()  # their rows may stem from values that were computed earlier
-        if (filled or redefined) and self._computes(words):
-            suspects = filled | redefined
-        if not suspects:
-            return
+        computed = changed if changed and self._computes(words) else set()
         only_adds_columns = words[0] == "ALTER" and not words.has(("USING", "TYPE", "EXPRESSION"))
-        for (oid,) in query(self._cursor, _NOT_EMPTY, list(suspects)):
-            unaffected = before[oid].column_count if only_adds_columns and oid in before else 0
-            self._computed[oid] = min(unaffected, self._computed.get(oid, unaffected))
+        old_columns = {oid: known[oid].column_count for oid in computed & known.keys()} if only_adds_columns else {}
+        rows = self._rows_of({oid: after[oid] for oid in computed}, old_columns)
+        without_triggers = [oid for oid in created | (known.keys() & after.keys()) if not after[oid].is_replicated]
+        return AlteredTables([self._name(after[oid]) for oid in without_triggers], rows, frozenset(computed | dropped))
 
-    def describe(self, *, has_snapshot: bool) -> tuple[list[Altered], list[str]]:
-        """Return WriteSet.altered and Origin.views. Call this last, because it changes the transaction's settings."""
+    def rows_of_view(self, oid: int) -> list[Altered]:
+        """Return the rows of a materialized view that stored code has refreshed. Raises NotReplicable."""
+        states = self.states()
+        return self._rows_of({oid: states[oid]} if oid in states else {}, old_columns={})
+
+    def small_tables(self, locks: dict[int, list[str]], states: TableStates) -> list[Altered]:
+        """Return the rows of the small tables that code with these locks uses, and that others may write meanwhile."""
+        shared = [oid for oid, modes in locks.items() if oid in states and _ROW_LOCKS.issuperset(modes)]
+        found = []
+        with self._reading() as rows:
+            for oid in sorted(shared):
+                if states[oid].is_replicated and not states[oid].is_view and self._sees_all_rows(oid):
+                    table = self._schema.table_by_oid(oid)
+                    if rows.is_small(table):
+                        found.append(KeptTable(rows, table.name).whole())
+        return found
+
+    def _note_altered(self, oid: int, old: _TableState) -> None:
+        if not old.is_view:  # a materialized view has no fingerprint
+            self._old_names.setdefault(oid, self._name(old))
+
+    def _refuse_unknown_tables(self, before: TableStates, after: TableStates) -> None:
+        """Refuse a statement that has used a table which the log has not created (rule: replicated tables)."""
+        unknown = {oid: state for oid, state in before.items() if not (state.is_replicated or state.extension)}
+        gone = unknown.keys() - after.keys()
+        dropped = {oid for (oid,) in query(self._cursor, _SQL["locked_here"], list(gone))} if gone else set()
+        for oid, old in unknown.items():
+            if oid in dropped or (oid in after and after[oid].locks != old.locks):
+                raise NotReplicable(_UNKNOWN_TABLE_REFUSAL.format(self._name(old)))
+
+    def _rows_of(self, tables: TableStates, old_columns: dict[int, int]) -> list[Altered]:
+        """Read tables whose values may differ between hosts, except in their first `old_columns` columns."""
+        if not tables:
+            return []
+        not_empty = {oid for (oid,) in query(self._cursor, _NOT_EMPTY, list(tables))}
+        found = [Altered(self._name(tables[oid]), EMPTY, is_whole=True) for oid in sorted(tables.keys() - not_empty)]
+        if not not_empty:
+            return found
+        has_snapshot = not self._session.fetch_value("SHOW transaction_isolation").startswith("read ")
+        with self._reading() as rows:
+            for oid in sorted(not_empty):
+                table = self._schema.table_by_oid(oid)
+                # A snapshot may lack the rows that others have committed since, unless the table is new.
+                if has_snapshot and self._old_names.get(oid):
+                    raise NotReplicable(_SNAPSHOT_REFUSAL.format(table.name))
+                columns = self._columns_after(table, old_columns.get(oid, 0))
+                with self._all_rows_visible(oid, table.name):
+                    found.append(KeptTable(rows, table.name).computed(columns))
+        return found
+
+    def _columns_after(self, table: PostgreSQLTable, old_columns: int) -> list[int] | None:
+        """Return the positions of the columns that a statement has added, or None if it may have changed any."""
+        if not old_columns:
+            return None
+        added = [name for (name,) in query(self._cursor, _COLUMNS_AFTER, table.oid, old_columns)]
+        return [table.positions[name] for name in added if name in table.positions]
+
+    @contextmanager
+    def _reading(self) -> Iterator[TableRows]:
+        """Let the block read rows as every host does, and then restore the session's own settings."""
+        self._schema.forget()
+        self._session.run(f"SAVEPOINT raftlog_reading; {SET_CANONICAL}")
+        try:
+            yield TableRows(self._cursor, self._schema)
+        except NotReplicable:
+            self._session.run("ROLLBACK TO raftlog_reading; RELEASE raftlog_reading")
+            raise
+        self._session.run("ROLLBACK TO raftlog_reading; RELEASE raftlog_reading")
+
+    # The whole transaction
+
+    def describe(self, *, has_snapshot: bool) -> list[Altered]:
+        """Return WriteSet.altered. Call this last, because it changes the transaction's settings."""
         self._session.run(SET_CANONICAL)
         self._schema.forget()
-        states = self._states()
+        states = self.states()
         rows = TableRows(self._cursor, self._schema)
-        existing = {self._name(state) for state in states.values()}
+        existing = {self._name(state) for state in states.values() if not state.is_view}
         dropped_or_renamed = {name for name in self._old_names.values() if name and name not in existing}
         altered = [Altered(name, EMPTY) for name in sorted(dropped_or_renamed)]
-        views = []
         for oid, old_name in sorted(self._old_names.items()):
             if oid not in states or not states[oid].is_locked:  # a rollback to a savepoint has undone the change
                 continue
             name = self._name(states[oid])
-            table = self._schema.table(name)
-            if table.is_view:
-                views.append(name)
             # A snapshot may lack the rows that others have committed since, unless the table is new.
             may_miss_rows = has_snapshot and old_name != ""
-            if oid in self._computed:
-                if may_miss_rows and not table.is_view:
-                    raise NotReplicable(_SNAPSHOT_REFUSAL.format(name))
-                columns = self._computed_columns(table)
-                with self._all_rows_visible(oid, name):
-                    altered.append(KeptTable(rows, name).computed(columns))
-            elif name == old_name and oid not in self._changed:
+            if name == old_name and oid not in self._changed:
                 altered.append(Altered(name, None, is_unchanged=True))
-            elif self._sees_all_rows(oid) and rows.is_small(table) and not may_miss_rows:
+            elif self._sees_all_rows(oid) and rows.is_small(self._schema.table(name)) and not may_miss_rows:
                 altered.append(KeptTable(rows, name).altered(None))
             else:
                 altered.append(Altered(name, None))
-        return altered, views
+        return altered
 
-    def _computed_columns(self, table: PostgreSQLTable) -> list[int] | None:
-        """Return the positions of the columns whose values may differ between hosts, or None if any may."""
-        unaffected = self._computed[table.oid]
-        added = [name for (name,) in query(self._cursor, _COLUMNS_AFTER, table.oid, unaffected)]
-        if not unaffected:
-            return None
-        return [table.positions[name] for name in added if name in table.positions]
+    # Helpers
 
     def _sees_all_rows(self, oid: int) -> bool:
         return bool(query(self._cursor, _SQL["sees_all_rows"], oid))
@@ -187,24 +261,29 @@ class Altering:
         self._session.run("SAVEPOINT raftlog_rows")
         with suppress(errors.InsufficientPrivilege):
             query(self._cursor, _BECOME_OWNER, oid)
-            self._session.run(f"ALTER TABLE ONLY {self._schema.sql_name(name)} NO FORCE ROW LEVEL SECURITY")
+            if not self._sees_all_rows(oid):
+                self._session.run(f"ALTER TABLE ONLY {self._schema.sql_name(name)} NO FORCE ROW LEVEL SECURITY")
         if self._session.status is TransactionStatus.INERROR:
             raise NotReplicable(_HIDDEN_ROWS_REFUSAL.format(name))
         yield
         self._session.run("ROLLBACK TO raftlog_rows; RELEASE raftlog_rows")
 
-    def _states(self) -> dict[int, _TableState]:
-        return {oid: _TableState(*state) for oid, *state in query(self._cursor, _SQL["table_states"])}
-
     def _name(self, state: _TableState) -> str:
         return self._schema.name(state.schema, state.table)
 
     def _lock(self, state: _TableState) -> None:
-        sql = "SELECT FROM pg_matviews WHERE (schemaname, matviewname) = (%s, %s)"
-        if not query(self._cursor, sql, state.schema, state.table):  # LOCK refuses a materialized view
+        if not state.is_view:  # LOCK refuses a materialized view
             self._session.run(f"LOCK ONLY {self._schema.sql_name(self._name(state))} IN SHARE ROW EXCLUSIVE MODE")
 
     def _computes(self, words: Words) -> bool:
         """Return whether a statement may store values that differ between hosts. With an event trigger, any may."""
         has_triggers = query(self._cursor, "SELECT 1 FROM pg_event_trigger WHERE evtenabled <> 'D'")
         return (words[0], words[1]) != ("ALTER", "TABLE") or bool(has_triggers) or computes(self._cursor, words)
+
+
+def _claimed_tables(words: Words, states: TableStates) -> set[int]:
+    """Return the tables of an extension that an administrator has installed, if a CREATE EXTENSION now names it."""
+    if (words[0], words[1]) != ("CREATE", "EXTENSION"):
+        return set()
+    extension = extension_name(words)
+    return {oid for oid, state in states.items() if state.extension == extension and not state.is_replicated}

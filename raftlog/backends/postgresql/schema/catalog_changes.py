@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 
+from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.capture.settings import query
 from raftlog.sql.files import load_sql
 
@@ -122,9 +123,14 @@ class Refilled(NamedTuple):
     """A table after TRUNCATE, or a materialized view after REFRESH."""
 
     oid: int
-    sql_name: str
+    schema: str
+    name: str
     is_view: bool
     is_populated: bool
+
+    @property
+    def sql_name(self) -> str:
+        return f"{quoted(self.schema)}.{quoted(self.name)}"
 
 
 def refilled(cursor: psycopg.Cursor[Any], before: CatalogState, after: CatalogState) -> list[Refilled]:

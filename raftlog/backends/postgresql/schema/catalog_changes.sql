@@ -75,7 +75,7 @@ END $$;
 -- name: refilled_relations
 -- Those of some relations that this transaction has emptied or refreshed, as the fields of a Refilled.
 -- Parameter: their OIDs. A relation that it has not locked was changed by another transaction.
-SELECT oid::bigint, format('%%s.%%I', relnamespace::regnamespace, relname), relkind = 'm', relispopulated
+SELECT oid::bigint, (SELECT nspname FROM pg_namespace WHERE oid = relnamespace), relname, relkind = 'm', relispopulated
 FROM pg_class
 WHERE oid = ANY (%s::oid[])
     AND relkind IN ('r', 'm')

@@ -14,6 +14,7 @@ import psycopg
 
 from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.altered import BATCH
+from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.capture.row_text import Image, record
 from raftlog.backends.postgresql.schema import row_sql
@@ -44,11 +45,14 @@ class TableRows:
         if table_schema.is_view and not self._cursor.execute(_IS_POPULATED, (table_schema.oid,)).fetchall()[0][0]:
             return  # it was created or refreshed WITH NO DATA, and cannot be read
         sql = f"SELECT {table_schema.image_text} FROM {table_schema.rows}"
-        if in_order:
+        if in_order and not table_schema.is_view:  # a view's rows are already in the order of its query
             key = "1" if table_schema.hidden_key else ", ".join(table_schema.names(table_schema.key, "raftlog_row."))
             sql += f" ORDER BY {key}"
         for (text,) in self._cursor.stream(sql.encode()):
             yield table_schema.parse_image(text)
+
+    def fingerprint(self, table_schema: PostgreSQLTable) -> bytes:
+        return sum_of(self.images(table_schema))
 
     def find(self, table_schema: PostgreSQLTable, keys: Sequence[Sequence[Any]]) -> list[StoredRow]:
         """Return the rows with these keys. Without a primary key, a key is a whole image and finds at most one row."""
@@ -100,9 +104,6 @@ class TableRows:
         self, table_schema: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
     ) -> None:
         """Delete the `obsolete` rows and insert `images`. No trigger fires, so nothing cascades to other tables."""
-        if table_schema.is_view:
-            self._refill(table_schema, obsolete, images)
-            return
         for start in range(0, len(obsolete), _DELETE_BATCH):
             keys = [table_schema.key_of(image) for image in obsolete[start : start + _DELETE_BATCH]]
             addresses = [stored.address for stored in self.find(table_schema, keys)]
@@ -115,27 +116,3 @@ class TableRows:
             return
         for start in range(0, len(images), BATCH):
             self._cursor.execute(row_sql.insert(table_schema).encode(), row_sql.arrays(images[start : start + BATCH]))
-
-    def _refill(
-        self, view: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
-    ) -> None:
-        """Refill a materialized view by briefly marking it as a table, because otherwise only its query can fill it.
-
-        If the role may not change the catalog, the view keeps the rows that its query returns on this host.
-        """
-        remaining = Counter(self.images(view)) - Counter(map(tuple, obsolete))
-        rows = [*images, *remaining.elements()]
-        self._cursor.execute("SAVEPOINT raftlog_view")
-        try:
-            self._cursor.execute("SET LOCAL allow_system_table_mods = on")
-            self._set_relkind(view, "r")
-            self._cursor.execute(f"TRUNCATE ONLY {view.sql_name}".encode())
-            self._insert(view, rows)
-            self._set_relkind(view, "m")
-            self._cursor.execute("SET LOCAL allow_system_table_mods = off")
-        except psycopg.errors.InsufficientPrivilege:
-            self._cursor.execute("ROLLBACK TO raftlog_view")
-        self._cursor.execute("RELEASE raftlog_view")
-
-    def _set_relkind(self, view: PostgreSQLTable, kind: str) -> None:
-        self._cursor.execute("UPDATE pg_class SET relkind = %s WHERE oid = %s", (kind, view.oid))

@@ -17,7 +17,7 @@ import psycopg
 from raftlog.backends.postgresql.capture import effects, notifications, sequences, triggers
 from raftlog.backends.postgresql.capture.row_text import CANONICAL
 from raftlog.backends.postgresql.primary import gate, probe
-from raftlog.backends.postgresql.schema import catalog_changes
+from raftlog.backends.postgresql.schema import catalog_changes, definitions
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.sql.files import load_sql
 
@@ -78,6 +78,7 @@ def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
         *sequences.FUNCTIONS,
         *effects.FUNCTIONS,
         *catalog_changes.FUNCTIONS,
+        *definitions.FUNCTIONS,
         *rewriting.STATEMENTS,
         notifications.FUNCTION,
         _SQL["mispredicted_function"],
@@ -101,9 +102,10 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
         cursor.execute(f"SELECT pg_advisory_xact_lock({ADVISORY_KEY})")
         schema = own_schema(cursor)
         _search_only(cursor, schema)
+        ((is_new,),) = cursor.execute(_SQL["is_new_database"]).fetchall()
         cursor.execute("CREATE SCHEMA IF NOT EXISTS raftlog")
         _make_functions(cursor, schema)
-        cursor.execute("SELECT raftlog.install()")
+        triggers.install(cursor, None if is_new else [])
         rewriting.rewrite_definitions(cursor)
         make_versions()
         cursor.execute(f"{gate.SCHEMA_CHANGES} WHERE raftlog.schema_version() IS NULL".encode())

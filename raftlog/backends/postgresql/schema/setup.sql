@@ -18,6 +18,10 @@ SELECT
 FROM pg_proc
 WHERE pronamespace = 'raftlog'::regnamespace;
 
+-- name: is_new_database
+-- Whether raftlog is being set up in this database, which is then new or being adopted.
+SELECT to_regnamespace('raftlog') IS NULL OR to_regclass('raftlog_tables') IS NULL;
+
 -- name: store_fragments_uncompressed
 -- Compressing fragments would take longer than applying them. ALTER TABLE waits for all readers, so it runs only once.
 DO $$ BEGIN
@@ -35,6 +39,7 @@ GRANT USAGE ON SCHEMA raftlog TO PUBLIC;
 GRANT EXECUTE ON FUNCTION
     raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
     raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
+    raftlog.inventory, raftlog.definitions, raftlog.is_written_here, raftlog.privileges,
     raftlog.await_applied, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
     raftlog.require_open, raftlog.admit, raftlog.probe
 TO PUBLIC;

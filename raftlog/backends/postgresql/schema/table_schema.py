@@ -30,9 +30,14 @@ _BUILT_IN_VALUE: Final = re.compile(r'"pg_catalog"\."(?!_?reg)')
 _PART: Final = r'(?:"(?:[^"]|"")+"|[^."]+)'
 _TABLE_NAME: Final = re.compile(rf"(?:({_PART})\.)?({_PART})")
 
-_SQL: Final = load_sql(__name__, description=DESCRIPTION, own_table_names=OWN_TABLES_SQL)
+OWN_TRIGGERS_SQL: Final = "'raftlog_insert', 'raftlog_update', 'raftlog_delete', 'raftlog_truncate'"
+_SQL: Final = load_sql(
+    __name__, description=DESCRIPTION, own_table_names=OWN_TABLES_SQL, own_trigger_names=OWN_TRIGGERS_SQL
+)
 IS_READ_ONLY_EXTENSION: Final = _SQL["is_read_only_extension"]
 IS_UNLOGGED: Final = _SQL["is_unlogged"]
+HAS_OWN_TRIGGER: Final = _SQL["has_own_trigger"]
+IS_PROJECT_TABLE: Final = _SQL["is_project_table"]
 IS_REPLICATED: Final = _SQL["is_replicated"]
 HAS_ROWS: Final = _SQL["has_rows"]
 
@@ -197,6 +202,12 @@ class Schema:
         except KeyError:
             return None
 
+    def find_by_oid(self, oid: int) -> PostgreSQLTable | None:
+        try:
+            return self.table_by_oid(oid)
+        except KeyError:
+            return None
+
     def _split(self, name: str) -> tuple[str, str]:
         if (match := _TABLE_NAME.fullmatch(name)) is None:
             raise KeyError(name)
@@ -206,6 +217,10 @@ class Schema:
     def table_names(self) -> list[str]:
         """Replicated tables, sorted."""
         return sorted(self.name(*row) for row in query(self._cursor, _SQL["table_names"]))
+
+    def unreplicated_table_names(self) -> list[str]:
+        """The tables that another program has created, sorted."""
+        return sorted(self.name(*row) for row in query(self._cursor, _SQL["unreplicated_table_names"]))
 
     def code_names(self) -> CodeNames:
         return CodeNames(self._names(_SQL["volatile_functions"]), self._names(_SQL["triggered_relations"]))

@@ -79,13 +79,22 @@ AND c.relname NOT IN ({{ own_table_names }})
 AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
 AND NOT {{ is_read_only_extension }}
 
--- name: is_replicated
--- The condition that it is a replicated table.
+-- name: has_own_trigger
+-- The condition that it has one of raftlog's triggers, which marks the tables that the log has created.
+EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname IN ({{ own_trigger_names }}))
+
+-- name: is_project_table
+-- The condition that it is a table that can be replicated.
 c.relkind = 'r'
 AND {{ is_of_project }}
 
+-- name: is_replicated
+-- The condition that it is a replicated table (rule: replicated tables).
+{{ is_project_table }}
+AND {{ has_own_trigger }}
+
 -- name: has_rows
--- The condition that it is a replicated table or a materialized view.
+-- The condition that it is one of the project's tables or materialized views.
 c.relkind IN ('r', 'm')
 AND {{ is_of_project }}
 
@@ -95,6 +104,15 @@ SELECT n.nspname, c.relname
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE {{ is_replicated }};
+
+-- name: unreplicated_table_names
+-- The same for each table that another program has created, except for those of extensions.
+SELECT n.nspname, c.relname
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE {{ is_project_table }}
+    AND NOT {{ has_own_trigger }}
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'));
 
 -- name: volatile_functions
 -- Functions that may write, including those of extensions.

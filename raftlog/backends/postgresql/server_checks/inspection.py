@@ -12,7 +12,6 @@ from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
-from django.db import connections
 
 from raftlog.conf import Settings, SettingsError
 from raftlog.operations.ask import in_parallel
@@ -131,4 +130,6 @@ def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
 
 
 def _local_parameters(settings: Settings) -> dict[str, Any]:
-    return dict(connections[settings.database].get_connection_params())
+    from raftlog.backends.postgresql.sessions.connection_parameters import application_parameters
+
+    return application_parameters(settings.database)

@@ -58,6 +58,11 @@ def direct_parameters() -> dict[str, Any]:
     return {name: value for name, value in parameters.items() if name not in _CREDENTIALS}
 
 
+def application_parameters(alias: str) -> dict[str, Any]:
+    """Return the parameters of DATABASES, without those of DIRECT_CONNECTION that the node's threads get."""
+    return dict(connections[alias].application_parameters())  # type: ignore[attr-defined]
+
+
 def project_role(alias: str, node_role: str) -> str:
     """Return the role under which the project's statements run, given the one as which the node has logged in."""
     database = connections[alias].settings_dict

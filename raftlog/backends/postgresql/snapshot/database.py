@@ -3,6 +3,7 @@
 The format is plain SQL because pg_restore rejects archives from a newer pg_dump, and hosts are upgraded one at a time.
 
 To create a snapshot, a read transaction reads the log position and exports its MVCC snapshot for pg_dump to use.
+The rows of the materialized views follow pg_dump's output, which would only run their queries again.
 
 To install one, a single transaction renames the project's schemas, creates those of the dump under the original names,
 and finally drops the renamed ones. Readers see the old data until the commit, and block only while the old schemas are
@@ -35,7 +36,7 @@ from raftlog.backends.postgresql.snapshot import extension_tables
 from raftlog.backends.postgresql.snapshot.connection import fetch_value, snapshot_session
 from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
 from raftlog.backends.postgresql.snapshot.scratch import scratch_database
-from raftlog.backends.postgresql.snapshot.sql_dump import load
+from raftlog.backends.postgresql.snapshot.sql_dump import load, write_view_rows
 from raftlog.exceptions import SnapshotError
 from raftlog.raft.log.access import create_private
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
@@ -87,6 +88,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
                 to=file,
                 meanwhile=lambda: on_progress(min(path.stat().st_size, size), size),
             )
+            write_view_rows(connection, file)
         rows = {}
         for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
             count = fetch_value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")

@@ -12,7 +12,8 @@ import contextlib
 import gzip
 import io
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, cast
@@ -21,6 +22,8 @@ import psycopg
 
 from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA
+from raftlog.backends.postgresql.schema.materialized_views import populated_views, refilling
+from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
 from raftlog.backends.postgresql.snapshot import privileges
 from raftlog.snapshots.file import Progress
 from raftlog.sql.files import load_sql
@@ -29,6 +32,7 @@ from raftlog.sql.tokens import TokenKind, postgresql_tokens
 COPY_BYTES: Final = 256 << 10
 PREAMBLE: Final = "PREAMBLE"  # the type of what precedes pg_dump's first object
 EXTENSION_ROWS: Final = "rows of an extension"  # the name in the headings that extension_tables.py writes
+_VIEW_ROWS: Final = "rows of a materialized view"  # the same for write_view_rows()
 
 # The comment that pg_dump prints before each object.
 _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
@@ -50,6 +54,19 @@ def heading(name: str, kind: str) -> bytes:
     return f"-- Name: {name}; Type: {kind}; Schema: -; Owner: -\n".encode()
 
 
+def write_view_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> None:
+    """Append the rows of each materialized view to a dump. It changes the settings of the caller's transaction."""
+    connection.execute(SET_CANONICAL.encode())
+    connection.execute(SEARCH_EVERY_SCHEMA)  # as when they are loaded
+    with gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=file, mtime=0) as dump:
+        for view in populated_views(connection):
+            dump.write(heading(_VIEW_ROWS, "TABLE DATA") + f"COPY {view}".encode() + _COPY_END)
+            with connection.cursor() as cursor, cursor.copy(f"COPY (TABLE {view}) TO STDOUT".encode()) as copy:
+                dump.writelines(copy)
+            dump.write(b"\\.\n")
+    file.flush()
+
+
 @contextlib.contextmanager
 def load(
     connection: psycopg.Connection[Any], path: Path, size: int, on_progress: Progress, project_role: str
@@ -62,6 +79,7 @@ def load(
         gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump,
         contextlib.ExitStack() as until_loaded,
     ):
+        copy_rows = partial(_copy_rows, dump, lambda: on_progress(file.tell(), size))
         has_begun_project_rows = False
         functions: list[str] = []  # those that have a search_path only while the dump is loaded
         for kind, name, sql in _objects(dump):
@@ -72,6 +90,11 @@ def load(
                     privileges.reset_schemas(connection)
                     are_schemas_open = False
                 privileges.restore_grants(connection, sql)
+            elif name == _VIEW_ROWS.encode() and sql.endswith(_COPY_END):
+                connection.execute(SET_CANONICAL.encode())
+                view = sql.removeprefix(b"COPY ").removesuffix(_COPY_END).decode()
+                with connection.cursor() as cursor, refilling(cursor, view) as copy:
+                    copy_rows(copy)
             elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
                 if not has_begun_project_rows and name != EXTENSION_ROWS.encode():
                     has_begun_project_rows = True
@@ -82,9 +105,7 @@ def load(
                     tables = [oid for (oid,) in connection.execute(_SQL["project_tables"])]
                     until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
                 with connection.cursor() as cursor, cursor.copy(sql) as copy:
-                    for block in _rows(dump):
-                        copy.write(block)
-                        on_progress(file.tell(), size)
+                    copy_rows(copy)
             else:
                 _create(connection, kind, name, sql, project_role)
     if are_schemas_open:
@@ -92,6 +113,12 @@ def load(
     yield
     _alter_functions(connection, functions, "RESET search_path")
     connection.execute("RESET search_path")
+
+
+def _copy_rows(dump: gzip.GzipFile, on_block: Callable[[], object], copy: psycopg.Copy) -> None:
+    for block in _rows(dump):
+        copy.write(block)
+        on_block()
 
 
 def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: bytes, project_role: str) -> None:

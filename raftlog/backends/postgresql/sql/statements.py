@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
+from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.backends.postgresql.sql import session_effects
 from raftlog.backends.postgresql.sql.rewriting import is_rewritten
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
@@ -86,7 +87,10 @@ _OTHER_CONNECTION: Final = (
     "it affects the server, not the replicated database; run it on each server through a separate connection"
 )
 _SUBSCRIPTION: Final = "a subscription would write to only one host; have a program write its rows through Django"
-_OWN_TABLES: Final = {f"raftlog_{name}" for name in ("appliedindex", "tables", "rows", "fragments")}
+_PG_CRON: Final = (
+    "pg_cron's scheduler could not write to its tables, so no job would run. Install it in another database of each "
+    "server, and use cron.schedule_in_database()"
+)
 _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SYSTEM")
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 
@@ -286,12 +290,18 @@ def _refusal(word: str, words: Words) -> str:
         (changes_schema and words[1] in _SERVER_OBJECTS and words[2] != "MAPPING", _OTHER_CONNECTION),
         (word in ("GRANT", "REVOKE") and _grants_on_server(words), _OTHER_CONNECTION),
         (word in ("CREATE", "ALTER") and words[1] == "SUBSCRIPTION", _SUBSCRIPTION),
+        (word == "CREATE" and words[1] == "EXTENSION" and extension_name(words) == "pg_cron", _PG_CRON),
         (is_prepared, TWO_PHASE_REFUSAL),
         (words.has(_LARGE_OBJECTS, ("(",)), "large objects are not captured; use a bytea column"),
         (_switches_triggers_off(words), "change capture and foreign keys rely on triggers; leave them enabled"),
         (_writes_to_own(word, words), "the table or schema belongs to raftlog, and only raftlog may write to it"),
     )
     return next((reason for is_met, reason in reasons if is_met), "")
+
+
+def extension_name(words: Words) -> str:
+    """Return the name in CREATE EXTENSION [IF NOT EXISTS] name."""
+    return words.text(5 if words[2] == "IF" else 2)
 
 
 def _grants_on_server(words: Words) -> bool:
@@ -304,7 +314,7 @@ def _grants_on_server(words: Words) -> bool:
 def _writes_to_own(word: str, words: Words) -> bool:
     """Whether a statement may write to raftlog's own tables, or name another object of its schema."""
     names = {words.text(position) for position, token in enumerate(words.tokens) if token.kind != TokenKind.STRING}
-    if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names & _OWN_TABLES:
+    if word in ("CREATE", "ALTER", "DROP", "TRUNCATE", "UPDATE", "DELETE", "INSERT") and names.intersection(OWN_TABLES):
         return True
     in_own_schema = any(
         words.text(position) == "raftlog" and words[position + 1] == "." for position in range(len(words))

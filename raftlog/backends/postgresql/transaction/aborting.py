@@ -25,6 +25,15 @@ def refuse_and_abort(session: Session, reason: str) -> NoReturn:
 
 
 @contextmanager
+def aborting_on_refusal(session: Session) -> Iterator[None]:
+    """Wrap checks of a statement that has already run, which may raise NotReplicable."""
+    try:
+        yield
+    except NotReplicable as refusal:
+        refuse_and_abort(session, str(refusal))
+
+
+@contextmanager
 def abort_on_error(session: Session, savepoint: str) -> Iterator[None]:
     """Wrap a statement that runs in one of raftlog's savepoints.
 

@@ -36,6 +36,7 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.capture.stack import EMPTY
+from raftlog.backends.postgresql.capture.triggers import NOT_CAPTURING
 from raftlog.backends.postgresql.primary import gate
 from raftlog.backends.postgresql.primary.prepared import finish_prepared
 from raftlog.backends.postgresql.sql.statements import describe
@@ -421,6 +422,8 @@ class Commit:
 
 def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
     """Return why raftlog cannot commit a transaction that the stock backend could, or "" for any other error."""
+    if error.sqlstate == NOT_CAPTURING:
+        return str(error.diag.message_primary)
     if error.diag.source_function == "AtPrepare_Notify":
         return _NOTIFIED
     if error.diag.source_function == "CheckForSessionAndXactLocks":

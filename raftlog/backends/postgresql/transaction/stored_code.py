@@ -3,10 +3,11 @@
 The rows that such code writes are captured as usual. Its other effects show only in the catalogs, so observe() checks
 those after the statement:
 
-- A refreshed materialized view is recorded, so that every host refreshes it too.
+- A refreshed materialized view is recorded, so that every host gets its rows.
 - After a schema change, or a TRUNCATE whose rows cannot be replicated, the statement is rolled back. The caller
   can then run it again as a schema statement, which every host repeats.
-- A change to something that raftlog does not replicate, such as a role, is rolled back and refused.
+- A change to something that raftlog does not replicate, such as a role, is rolled back and refused. So is one that
+  drops or empties raftlog's own objects.
 
 Runs in the connection's thread, inside its transaction.
 """
@@ -17,13 +18,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
+from psycopg import errors
 from psycopg.pq import TransactionStatus
 
-from raftlog.apply.transactions.write_set import Statement
-from raftlog.backends.postgresql.schema import catalog_changes
+from raftlog.apply.transactions.table_schema import OWN_TABLES
+from raftlog.apply.transactions.write_set import Statement, StatementResult
+from raftlog.backends.postgresql.schema import catalog_changes, definitions
 from raftlog.backends.postgresql.schema.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.transaction.aborting import abort_on_error, refuse_and_abort
+from raftlog.backends.postgresql.transaction.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
@@ -38,6 +41,10 @@ USES_TEMPORARY_OBJECTS: Final = (
     "a statement that changes the schema cannot use temporary objects too, because other hosts do not have them. "
     "Create the table first, and fill it with INSERT"
 )
+CHANGES_OWN_OBJECTS: Final = (
+    "the statement was rolled back, because it would drop, move or empty raftlog's own tables or functions. To empty "
+    "the database, drop your own tables by name, or run `manage.py flush`"
+)
 _NOT_REPLICATED: Final = (
     "the statement was rolled back, because its code has changed a role, database, tablespace, subscription or large "
     "object, which other hosts would miss. Change those on each server through a separate connection, and use a bytea "
@@ -49,8 +56,19 @@ _UNREPEATABLE: Final = (
 )
 
 
+class FirstRun(NamedTuple):
+    """The transaction's state after stored code had changed the schema, before that was rolled back."""
+
+    definitions: dict[str, str]  # of the objects that the transaction had created or altered
+    locks: dict[int, list[str]]  # the modes of its locks, by OID
+
+
 class SchemaChanged(NotReplicable):
     """Stored code has changed the schema, so its statement was rolled back. It can only be replicated as SQL."""
+
+    def __init__(self, first_run: FirstRun) -> None:
+        super().__init__(_UNREPEATABLE)
+        self.first_run = first_run
 
 
 class _CatalogChanges(NamedTuple):
@@ -85,16 +103,12 @@ def observe(current: CurrentTransaction) -> Iterator[None]:
             session.run(_UNDO)
         raise
 
-    after = Counts(*session.fetch_row(COUNT))
-    if after.not_replicated != before.not_replicated:
+    try:
+        after = Counts(*session.fetch_row(COUNT))
+        refreshed_views = _check_catalogs(session, before, after)
+    except (errors.InvalidSchemaName, errors.UndefinedFunction):  # the code has dropped raftlog's functions
         session.run(_UNDO)
-        refuse_and_abort(session, _NOT_REPLICATED)
-    changes = _CatalogChanges(refreshed_views=[], needs_sql=False)
-    if after.compared != before.compared:
-        changes = _compare_catalogs(session)
-    if changes.needs_sql or after.unreadable != before.unreadable:
-        session.run(_UNDO)
-        raise SchemaChanged(_UNREPEATABLE)
+        refuse_and_abort(session, CHANGES_OWN_OBJECTS)
 
     if after.is_read_only and not before.is_read_only:
         # The code has made the transaction read-only. Releasing the savepoint would undo that, so it stays open.
@@ -102,7 +116,7 @@ def observe(current: CurrentTransaction) -> Iterator[None]:
         current.note_read_only_savepoint("raftlog_code")
     else:
         session.run(_RELEASE)
-    for view in changes.refreshed_views:
+    for view in refreshed_views:
         _note_refresh(current, view)
 
 
@@ -114,6 +128,22 @@ def forbid_schema_changes(current: CurrentTransaction) -> Iterator[None]:
             yield
     except SchemaChanged as error:
         refuse_and_abort(current.session, str(error))
+
+
+def _check_catalogs(session: Session, before: Counts, after: Counts) -> list[Refilled]:
+    """Return the views that a statement has refreshed. Rolls it back and raises if it has done more to the catalogs."""
+    if after.not_replicated != before.not_replicated:
+        session.run(_UNDO)
+        refuse_and_abort(session, _NOT_REPLICATED)
+    changes = _CatalogChanges(refreshed_views=[], needs_sql=False)
+    if after.compared != before.compared:
+        changes = _compare_catalogs(session)
+    if changes.needs_sql or after.unreadable != before.unreadable:
+        locks = definitions.own_locks(session.cursor)  # first, because describing an object may lock more
+        first_run = FirstRun(definitions.written_by_transaction(session.cursor), locks)
+        session.run(_UNDO)
+        raise SchemaChanged(first_run)
+    return changes.refreshed_views
 
 
 def _compare_catalogs(session: Session) -> _CatalogChanges:
@@ -128,6 +158,9 @@ def _compare_catalogs(session: Session) -> _CatalogChanges:
     session.has_temporary = temporary_rows[0][0]
 
     refilled = catalog_changes.refilled(session.cursor, before, after)
+    if any(each.name in OWN_TABLES or each.schema == "raftlog" for each in refilled):
+        session.run(_UNDO)
+        refuse_and_abort(session, CHANGES_OWN_OBJECTS)
     views = [each for each in refilled if each.is_view]
     has_truncated = any(not each.is_view for each in refilled)
     needs_sql = after.permanent != before.permanent or (has_truncated and truncate_may_miss_rows(session))
@@ -138,11 +171,14 @@ def _compare_catalogs(session: Session) -> _CatalogChanges:
 
 
 def _note_refresh(current: CurrentTransaction, view: Refilled) -> None:
-    """Have every host refresh a materialized view, after the rows captured so far."""
+    """Have every host refresh a materialized view and adopt its rows, after the rows captured so far."""
     settings = current.read_settings()
     # The code may have run under another role than the session's. No role is needed, because a view's query always
     # runs as the view's owner.
     del settings["role"], settings["session_authorization"]
-    current.start_altering().note_refreshed(view.oid)
+    session = current.session
+    with aborting_on_refusal(session):
+        rows = current.start_altering().rows_of_view(view.oid)
     sql = f"REFRESH MATERIALIZED VIEW {view.sql_name} WITH {'DATA' if view.is_populated else 'NO DATA'}"
-    current.session.capture.note(Statement(sql, [], settings))
+    result = StatementResult(definitions.major_version(session.cursor), {}, [], [], rows)
+    session.capture.note(Statement(sql, [], settings, result))

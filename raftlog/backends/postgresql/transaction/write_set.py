@@ -15,7 +15,6 @@ from raftlog.apply.transactions.write_set import (
     FORMAT,
     INSERT,
     UPDATE,
-    Altered,
     Captured,
     EndOfCall,
     Origin,
@@ -58,21 +57,17 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         positions = msgspec.json.decode(final.sequences, type=list[tuple[str, int, bool]])
         builder.add_all([SequencePositions(positions)])
 
-    altered: list[Altered] = []
-    views: list[str] = []
-    if current.altering is not None:
-        altered, views = current.altering.describe(has_snapshot=final.has_snapshot)
+    altered = current.altering.describe(has_snapshot=final.has_snapshot) if current.altering else []
 
     differences = {name: as_sum(total) for name, total in summary.differences.items()}
     if altered:  # it may have written to a table, and then renamed or dropped it
         differences = {name: difference for name, difference in differences.items() if schema.find(name)}
-    altered_tables = [each.table for each in altered if each.table not in views]
+    altered_tables = [each.table for each in altered]
     origin = Origin(
         epoch=current.begun.epoch,
         gid=gid,
         differences=differences,
         replayed=summary.replayed,
-        views=views,
         changes=msgspec.msgpack.encode(summary.feed.finish(altered_tables)),
     )
 

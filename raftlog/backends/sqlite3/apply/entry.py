@@ -328,7 +328,7 @@ class TransactionEntry(BaseEntry):
 
     # Results that no earlier entry explains, which point to a diverged database
 
-    def other_rows(self) -> Unexplained | None:
+    def other_result(self) -> Unexplained | None:
         """Report the altered tables whose rows differ from the origin's, or return None if there are none."""
         if not self.changes.unlike_origin:
             return None

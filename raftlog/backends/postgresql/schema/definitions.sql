@@ -1,0 +1,296 @@
+-- The project's objects by name, as far as pg_dump preserves them. definitions.py explains their use.
+
+-- name: is_written_here_function
+-- Whether a visible row with this xmin was written by the calling transaction, or by one of its savepoints.
+CREATE OR REPLACE FUNCTION raftlog.is_written_here(writer xid)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    own xid8 := pg_current_xact_id_if_assigned();
+    distance bigint := age(xid(own))::bigint - age(writer);
+BEGIN
+    IF own IS NULL OR distance < 0 THEN
+        RETURN false;
+    END IF;
+    RETURN pg_xact_status((own::text::bigint + distance)::text::xid8) = 'in progress';
+EXCEPTION WHEN invalid_parameter_value THEN
+    -- The row is frozen, and its xmin is from before a wraparound.
+    RETURN false;
+END $$;
+
+-- name: privileges_function
+-- An owner and an access control list as text, without the order and the grantors, which a dump does not preserve.
+CREATE OR REPLACE FUNCTION raftlog.privileges(owner oid, acl aclitem[])
+RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+    SELECT concat(
+        owner::regrole,
+        ARRAY(SELECT DISTINCT regexp_replace(item::text, '/.*', '') COLLATE "C" FROM unnest(acl) AS item ORDER BY 1)
+    )
+$$;
+
+-- name: objects
+-- A row for each object, or for a part of one that can change by itself.
+--
+--     id, part     identify it on this server
+--     name         identifies it on all servers
+--     version      changes with its definition. A catalog row's address serves, unless PostgreSQL rewrites that row for
+--                  reasons that differ between servers
+--     xmin         of that catalog row
+--     definition   takes far longer than the rest, and may lock tables, so it is NULL unless `described` has the ID
+--
+-- The project's objects have OIDs from 16384.
+WITH hidden AS MATERIALIZED (
+    -- The members of extensions, temporary objects and raftlog's own.
+    SELECT objid AS id
+    FROM pg_depend
+    WHERE deptype = 'e'
+        OR refclassid = 'pg_namespace'::regclass
+            AND refobjid IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|raftlog$)')
+    UNION ALL
+    SELECT oid FROM pg_class WHERE relname IN ({{ own_table_names }})
+),
+relation AS MATERIALIZED (
+    SELECT oid AS id
+    FROM pg_class
+    WHERE oid >= 16384
+        AND relkind NOT IN ('i', 'I', 't')
+        AND oid NOT IN (TABLE hidden)
+        AND reltype NOT IN (TABLE hidden)
+        AND relpersistence <> 't'
+)
+SELECT oid AS id, 'schema' AS part, 'schema ' || quote_ident(nspname) AS name, nspname::text AS version, xmin,
+    '' AS definition
+FROM pg_namespace
+WHERE nspname !~ '^(pg_|information_schema$|raftlog$)' AND oid NOT IN (TABLE hidden)
+
+UNION ALL
+SELECT oid, 'relation',
+    CASE relkind
+        WHEN 'v' THEN 'view '
+        WHEN 'm' THEN 'materialized view '
+        WHEN 'S' THEN 'sequence '
+        WHEN 'c' THEN 'type '
+        ELSE 'table '
+    END || oid::regclass,
+    concat(
+        relname, relnamespace, relkind, reloptions, relreplident, relrowsecurity, relforcerowsecurity, relpartbound
+    ),
+    xmin,
+    CASE WHEN oid = ANY (described) THEN concat_ws(
+        ' ', relkind, relpersistence, relreplident, relrowsecurity, relforcerowsecurity,
+        ARRAY(SELECT option COLLATE "C" FROM unnest(reloptions) AS option ORDER BY 1),
+        pg_get_expr(relpartbound, 0), pg_get_partkeydef(oid)
+    ) END
+FROM pg_class
+WHERE oid IN (TABLE relation)
+
+UNION ALL
+SELECT oid, 'privileges', 'owner and privileges of ' || oid::regclass, concat(relowner, relacl), xmin,
+    CASE WHEN oid = ANY (described) THEN raftlog.privileges(
+        relowner, coalesce(relacl, acldefault(translate(relkind, 'Svmpfc', 'srrrrr')::"char", relowner))
+    ) END
+FROM pg_class
+WHERE oid IN (TABLE relation)
+
+UNION ALL
+SELECT inhrelid, 'parent ' || inhparent, format('parent %s of %s', inhparent::regclass, inhrelid::regclass), '', xmin, ''
+FROM pg_inherits
+WHERE inhrelid IN (TABLE relation)
+
+UNION ALL
+SELECT attrelid, 'column ' || attnum, format('column %s.%I', attrelid::regclass, attname),
+    concat_ws(' ', attname, atttypid, atttypmod, attnotnull, attidentity, attgenerated, attcollation, attacl),
+    xmin,
+    CASE WHEN attrelid = ANY (described) THEN concat_ws(
+        ' ', format_type(atttypid, atttypmod), attnotnull, attidentity, attgenerated, attcollation::regcollation,
+        raftlog.privileges(0, attacl)
+    ) END
+FROM pg_attribute
+WHERE attrelid >= 16384
+    AND attrelid IN (TABLE relation)
+    AND attnum > 0
+    AND NOT attisdropped
+
+UNION ALL
+SELECT d.oid, 'default', format('default of %s.%I', adrelid::regclass, attname), concat(d.xmin, d.ctid), d.xmin,
+    CASE WHEN d.oid = ANY (described) THEN pg_get_expr(adbin, adrelid) END
+FROM pg_attrdef d
+JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+WHERE adrelid IN (TABLE relation)
+
+-- An index that is being built concurrently exists on some hosts before it does on others.
+UNION ALL
+SELECT c.oid, 'index', 'index ' || c.oid::regclass, concat(relname, reloptions), c.xmin,
+    CASE WHEN c.oid = ANY (described) THEN pg_get_indexdef(c.oid) END
+FROM pg_index
+JOIN pg_class c ON c.oid = indexrelid
+WHERE indrelid IN (TABLE relation)
+    AND (indisvalid OR relkind = 'I')
+    AND NOT starts_with(relname, '{{ unfinished_prefix }}')
+
+-- A CHECK may be NOT VALID on one host only (rule: repeated checks). Only PostgreSQL 18 lists NOT NULL here, and a
+-- restore may give other names to the copies of a partitioned table's constraints.
+UNION ALL
+SELECT oid, 'constraint',
+    format('constraint %I on %s', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END),
+    concat(conname, condeferrable, condeferred, convalidated OR contype = 'c'),
+    xmin,
+    CASE WHEN oid = ANY (described) THEN regexp_replace(pg_get_constraintdef(oid), '^(CHECK .*) NOT VALID$', '\1') END
+FROM pg_constraint
+WHERE (conrelid IN (TABLE relation) OR contypid >= 16384 AND contypid NOT IN (TABLE hidden))
+    AND contype NOT IN ('n', 't')
+    AND conparentid = 0
+
+UNION ALL
+SELECT oid, 'trigger', format('trigger %I on %s', tgname, tgrelid::regclass), concat(xmin, ctid), xmin,
+    CASE WHEN oid = ANY (described) THEN concat_ws(
+        ' ', tgenabled, CASE WHEN tgname NOT IN ({{ own_trigger_names }}) THEN pg_get_triggerdef(oid) END
+    ) END
+FROM pg_trigger
+WHERE tgrelid IN (TABLE relation) AND NOT tgisinternal
+
+UNION ALL
+SELECT oid, 'rule',
+    CASE rulename WHEN '_RETURN' THEN 'query of ' ELSE format('rule %I on ', rulename) END || ev_class::regclass,
+    concat(xmin, ctid), xmin, CASE WHEN oid = ANY (described) THEN concat_ws(' ', ev_enabled, pg_get_ruledef(oid)) END
+FROM pg_rewrite
+WHERE ev_class IN (TABLE relation)
+
+UNION ALL
+SELECT oid, 'policy', format('policy %I on %s', polname, polrelid::regclass), concat(xmin, ctid), xmin,
+    CASE WHEN oid = ANY (described) THEN concat_ws(
+        ' ', polcmd, polpermissive, ARRAY(SELECT unnest(polroles)::regrole::text COLLATE "C" ORDER BY 1),
+        pg_get_expr(polqual, polrelid), 'WITH CHECK', pg_get_expr(polwithcheck, polrelid)
+    ) END
+FROM pg_policy
+WHERE polrelid IN (TABLE relation)
+
+UNION ALL
+SELECT oid, 'statistics', format('statistics %s.%I', stxnamespace::regnamespace, stxname), concat(xmin, ctid), xmin,
+    CASE WHEN oid = ANY (described) THEN pg_get_statisticsobjdef(oid) END
+FROM pg_statistic_ext
+WHERE stxrelid IN (TABLE relation)
+
+UNION ALL
+SELECT seqrelid, 'range', 'range of sequence ' || seqrelid::regclass, concat(xmin, ctid), xmin,
+    concat_ws(',', seqtypid::regtype, seqstart, seqincrement, seqmin, seqmax, seqcache, seqcycle)
+FROM pg_sequence
+WHERE seqrelid IN (TABLE relation)
+
+UNION ALL
+SELECT oid, 'function', 'function ' || oid::regprocedure, concat(xmin, ctid), xmin,
+    CASE WHEN oid = ANY (described) THEN concat_ws(
+        ' ', prokind, provolatile, proisstrict, prosecdef, proconfig, pg_get_function_arguments(oid),
+        pg_get_function_result(oid), md5(prosrc), prosrc, pg_get_function_sqlbody(oid),
+        raftlog.privileges(proowner, coalesce(proacl, acldefault('f', proowner)))
+    ) END
+FROM pg_proc
+WHERE oid >= 16384 AND oid NOT IN (TABLE hidden)
+
+-- Composite types are among the relations, and an array or a multirange comes with its element's type.
+UNION ALL
+SELECT oid, 'type', 'type ' || oid::regtype, concat(xmin, ctid), xmin,
+    CASE WHEN oid = ANY (described) THEN concat_ws(
+        ' ', typtype, typnotnull, format_type(nullif(typbasetype, 0), typtypmod), pg_get_expr(typdefaultbin, 0),
+        (SELECT rngsubtype::regtype FROM pg_range WHERE rngtypid = pg_type.oid)
+    ) END
+FROM pg_type
+WHERE oid >= 16384
+    AND oid NOT IN (TABLE hidden)
+    AND typtype NOT IN ('c', 'm')
+    AND (typcategory <> 'A' OR typtype = 'd')
+
+UNION ALL
+SELECT enumtypid, 'label ' || oid, format('label %L of type %s', enumlabel, enumtypid::regtype), enumlabel, xmin,
+    (SELECT count(*) FROM pg_enum e WHERE e.enumtypid = pg_enum.enumtypid AND e.enumsortorder < pg_enum.enumsortorder)::text
+FROM pg_enum
+WHERE enumtypid NOT IN (TABLE hidden)
+
+UNION ALL
+SELECT oid, 'extension', 'extension ' || quote_ident(extname), extnamespace::text, xmin, extnamespace::regnamespace::text
+FROM pg_extension
+
+-- Each server installs the version that it has, so no statement is held to this one. That is why it has no xmin.
+UNION ALL
+SELECT oid, 'version', 'version of extension ' || quote_ident(extname), '', NULL, extversion
+FROM pg_extension
+
+UNION ALL
+SELECT oid, 'default privileges', 'default privileges ' || (pg_identify_object(tableoid, oid, 0)).identity,
+    defaclacl::text, xmin, raftlog.privileges(defaclrole, defaclacl)
+FROM pg_default_acl
+
+-- A restore keeps the comments that this server has given to its extensions, and to the schema public.
+UNION ALL
+SELECT objoid, 'comment ' || objsubid, format('comment on %s %s', identified.type, identified.identity), description,
+    xmin, description
+FROM pg_description, pg_identify_object(classoid, objoid, objsubid) AS identified
+WHERE objoid >= 16384
+    AND objoid NOT IN (TABLE hidden)
+    AND classoid NOT IN ('pg_extension'::regclass, 'pg_namespace'::regclass, 'pg_publication'::regclass)
+    AND identified.identity !~ 'pg_temp'
+
+-- Of rarer objects, only the name is compared.
+UNION ALL
+SELECT oid, 'name', format('%s %s', identified.type, identified.identity), identified.identity, xmin, ''
+FROM ({{ rare_objects }}) AS rare, pg_identify_object(catalog, oid, 0) AS identified
+WHERE oid >= 16384 AND oid NOT IN (TABLE hidden)
+
+-- name: inventory_function
+-- Returns an Inventory as JSON, or NULL if it is empty. It locks no table of the project. Unless `since` is NULL, it has
+-- only the objects that are `locked`, and those that this transaction ID or a later one has written.
+CREATE OR REPLACE FUNCTION raftlog.inventory(since xid, locked oid[])
+RETURNS text
+LANGUAGE plpgsql STABLE {{ options }} AS $body$
+DECLARE
+    described CONSTANT oid[] := '{}';
+    max_age CONSTANT int := age(since);
+BEGIN
+    RETURN (
+        SELECT json_object_agg(
+            id || ' ' || part COLLATE "default",
+            json_build_array(
+                id::bigint, name, version, CASE WHEN age(xmin) <= 0 THEN raftlog.is_written_here(xmin) ELSE false END
+            )
+        )
+        FROM ({{ objects }}) AS objects
+        WHERE since IS NULL OR age(xmin) <= max_age OR id = ANY (locked)
+    );
+END $body$;
+
+-- name: oldest_open_transaction
+-- No later commit has an older ID, and neither has the calling transaction.
+SELECT xid(pg_snapshot_xmin(pg_current_snapshot()))::text;
+
+-- name: definitions_function
+-- Returns the key and the definition of each part of these objects.
+CREATE OR REPLACE FUNCTION raftlog.definitions(described oid[])
+RETURNS TABLE (key text, object_definition text)
+LANGUAGE plpgsql STABLE {{ options }} AS $body$
+BEGIN
+    RETURN QUERY
+    SELECT id || ' ' || part COLLATE "default", definition COLLATE "default"
+    FROM ({{ objects }}) AS objects
+    WHERE id = ANY (described);
+END $body$;
+
+-- name: own_locks
+-- The relations and other objects that the transaction has locked, each with the modes of its locks.
+SELECT coalesce(relation, objid)::bigint, array_agg(mode ORDER BY mode)
+FROM pg_lock_status()
+WHERE pid = pg_backend_pid() AND locktype IN ('relation', 'object')
+GROUP BY 1;
+
+-- name: own_objects
+-- The OIDs and the names of raftlog's own objects. It calls none of raftlog's functions, which may be gone.
+SELECT c.oid::bigint, concat_ws(' ', nspname, relname, relnatts)
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relname IN ({{ own_table_names }})
+    OR nspname = 'raftlog' AND relname !~ '^gate_'
+UNION ALL
+SELECT p.oid::bigint, proname
+FROM pg_proc p
+JOIN pg_namespace n ON n.oid = pronamespace
+WHERE p.oid >= 16384 AND nspname = 'raftlog';

@@ -1,0 +1,182 @@
+"""Compares the definitions of all objects between PostgreSQL hosts (rule: same definitions).
+
+An entry verifies only the objects that it changes. Another program can change the schema on one server at any time, so
+the leader also compares all definitions once a minute, and so do `raft digest` and `raft check`.
+
+A difference is only reported. The host continues to serve, because an index or a privilege that an administrator has
+added may do no harm. An entry that it cannot apply for that reason makes it fetch a snapshot.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
+from hashlib import blake2b
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftlog.conf import Settings
+from raftlog.operations.ask import connect, in_parallel
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.divergence")
+
+REQUEST: Final = "definitions"
+INTERVAL: Final = 60.0  # seconds between the leader's comparisons
+TIMEOUT: Final = 30.0  # seconds for a node to read its definitions
+CONNECT_TIMEOUT: Final = 2.0
+CONFIRM_DELAY: Final = 1.0  # seconds until a difference is checked again, because a migration may have been under way
+ATTEMPTS: Final = 3
+SHOWN: Final = 5  # differences of each host in a sentence
+
+MISSING, EXTRA, DIFFERENT = "missing", "extra", "different"
+_PHRASES: Final = {MISSING: "is missing", EXTRA: "exists only there", DIFFERENT: "has another definition"}
+_ADVICE: Final = (
+    "If another program has changed that server, undo the change there, and make it through Django. Otherwise stop the "
+    "node and run `manage.py raft repair --database --from-peers` on its host"
+)
+
+# (node ID, arguments) -> that node's answer to REQUEST. Raises RaftlogError, OSError.
+AskDefinitions = Callable[[str, dict[str, Any]], Any]
+
+
+class Definitions(msgspec.Struct, frozen=True):
+    """The objects of one database."""
+
+    schema_index: int  # the last entry that has changed its schema
+    major_version: int  # of PostgreSQL
+    digests: dict[str, bytes]  # by the name of each object
+
+    @property
+    def summary(self) -> bytes:
+        encoded = msgspec.msgpack.encode((self.schema_index, self.major_version, sorted(self.digests.items())))
+        return blake2b(encoded, digest_size=16).digest()
+
+
+class DefinitionDifference(NamedTuple):
+    node: str
+    object: str  # such as "column public.shop_order.total"
+    how: str  # MISSING, EXTRA or DIFFERENT
+
+
+class DefinitionReport(NamedTuple):
+    compared: list[str]  # the nodes that have answered, and had applied the same schema entries
+    differences: list[DefinitionDifference]
+
+    def sentences(self) -> dict[str, str]:
+        """Return a sentence, with the fix, for each node that differs."""
+        by_node: dict[str, list[str]] = {}
+        for node_id, name, how in self.differences:
+            by_node.setdefault(node_id, []).append(f"{name} {_PHRASES[how]}")
+        sentences = {}
+        for node_id, phrases in by_node.items():
+            more = f"; and {len(phrases) - SHOWN:,} more" if len(phrases) > SHOWN else ""
+            listed = "; ".join(phrases[:SHOWN]) + more
+            sentences[node_id] = f"the definitions on {node_id} differ from the other hosts': {listed}. {_ADVICE}"
+        return sentences
+
+
+def compare_definitions(ask: AskDefinitions, node_ids: Sequence[str]) -> DefinitionReport:
+    """Return the differences that two comparisons in a row have found. In a tie, the earlier node counts as right."""
+    report, earlier = DefinitionReport([], []), None
+    for attempt in range(ATTEMPTS):
+        if attempt:
+            clock.sleep(CONFIRM_DELAY)
+        found = _fetch(ask, node_ids)
+        latest = max((each.schema_index for each in found.values()), default=0)
+        current = {node_id: each for node_id, each in found.items() if each.schema_index == latest}
+        differences = list(_differences(current))
+        report = DefinitionReport(sorted(current), [each for each in differences if each in (earlier or ())])
+        if len(current) == len(found) and report.differences == differences:
+            break
+        earlier = set(differences)
+    return report
+
+
+def compare_members(settings: Settings, addresses: Mapping[str, str]) -> DefinitionReport:
+    """Like compare_definitions(), for a subcommand. `addresses` has those of the members' nodes, by node ID."""
+
+    def ask_member(node_id: str, arguments: dict[str, Any]) -> Any:
+        with closing(connect(settings, addresses[node_id], connect_timeout=CONNECT_TIMEOUT)) as client:
+            return client.request(REQUEST, arguments, timeout=TIMEOUT)
+
+    return compare_definitions(ask_member, list(addresses))
+
+
+def _fetch(ask: AskDefinitions, node_ids: Sequence[str]) -> dict[str, Definitions]:
+    """Return the definitions of the nodes that answer, in the same order. Usually only the first has to send them."""
+    first = in_parallel(lambda node_id: msgspec.convert(ask(node_id, {}), Definitions), node_ids[:1])
+    known = first.get(node_ids[0]) if first else None
+
+    def fetch(node_id: str) -> Definitions:
+        answer = ask(node_id, {"unless": known.summary} if known else {})
+        return known if known and answer is None else msgspec.convert(answer, Definitions)
+
+    return first | in_parallel(fetch, node_ids[1:])
+
+
+def _differences(found: Mapping[str, Definitions]) -> Iterator[DefinitionDifference]:
+    names = {name for each in found.values() for name in each.digests}
+    # A table's name is shorter than those of its parts, so the likely cause comes first.
+    for name in sorted(names, key=lambda name: (len(name), name)):
+        owners = {node_id: each for node_id, each in found.items() if name in each.digests}
+        should_exist = _most_common([node_id in owners for node_id in found])
+        for node_id, each in found.items():
+            if (node_id in owners) != should_exist:
+                yield DefinitionDifference(node_id, name, MISSING if should_exist else EXTRA)
+            elif should_exist:
+                # Each major version prints definitions in its own way.
+                comparable = [other for other in owners.values() if other.major_version == each.major_version]
+                if each.digests[name] != _most_common([other.digests[name] for other in comparable]):
+                    yield DefinitionDifference(node_id, name, DIFFERENT)
+
+
+def _most_common(values: list[Any]) -> Any:
+    return Counter(values).most_common(1)[0][0]
+
+
+class DefinitionCheck(Component):
+    """Answers REQUEST, and compares the members while this node leads. `ask` also reaches this node."""
+
+    def __init__(self, service: RaftServer, read: Callable[[], Definitions], ask: AskPeer) -> None:
+        super().__init__(service.state.raft.node_id, service.died)
+        self._raft = service.state.raft
+        self._read = read
+        self._ask = ask
+        self._sentences: dict[str, str] = {}  # by node. The thread replaces it, and others read it without a lock
+        self.add_thread("definitions", self._main)
+
+    def status(self) -> dict[str, Any]:
+        return {"warnings": list(self._sentences.values())}
+
+    @request(REQUEST)
+    def _answer(self, arguments: dict[str, Any]) -> Definitions | None:
+        """Return this host's definitions, or None if their summary is arguments["unless"]."""
+        definitions = self._read()
+        return None if definitions.summary == arguments.get("unless") else definitions
+
+    def _main(self, set_status: SetStatus) -> None:
+        while self.wait_for_work(INTERVAL):
+            peers = sorted(self._raft.configuration.servers.keys() - {self._node_id})
+            if self._raft.leadership is None or not peers:
+                self._sentences = {}
+                continue
+            set_status("comparing the members' definitions")
+            self._compare([self._node_id, *peers])
+            set_status("waiting to compare the definitions again")
+
+    def _compare(self, node_ids: list[str]) -> None:
+        report = compare_definitions(lambda node_id, asked: self._ask(node_id, REQUEST, asked, TIMEOUT), node_ids)
+        sentences = report.sentences()
+        for node_id, text in sentences.items():
+            if text != self._sentences.get(node_id):
+                fields = log_fields("definitions_differ", node=self._node_id, peer=node_id, reason=text)
+                logger.warning("%s: %s", self._node_id, text, extra=fields)
+        self._sentences = sentences
