@@ -2,14 +2,16 @@
 
 Compared for each statement: its rows in any order (except those of EXPLAIN), its row count, its SQLSTATE, and the
 transaction's status afterwards. A refused statement does not agree. A value that differs between two stock databases
-is ignored. The tables of all hosts are compared before any is dropped or truncated, and their schemas after each file.
+is ignored. The tables of all hosts are compared before any is dropped or truncated, and their definitions after each
+file.
 
 Statements about roles go straight to each server, and are not counted. Nor are those that need psql's variables, C
 functions or files, which are left out. The owner is a member of the roles that a file creates, and uses SET ROLE in
 place of SET SESSION AUTHORIZATION. For the files that need it, its node has a role of its own.
 
 The run fails if hosts differ or a node stops or needs a snapshot (a "break"), if a difference is not of a kind that
-expected.py lists, or if less than 99 % of all files' statements agree.
+expected.py lists, or if less than 99 % of all files' statements agree. The last two apply only to the default files,
+because many others compare plans, statistics or the catalogs.
 
 For another release of PostgreSQL, set PGBIN to the directory of its programs.
 """
@@ -17,6 +19,7 @@ For another release of PostgreSQL, set PGBIN to the directory of its programs.
 import argparse
 import json
 import multiprocessing
+import random
 import signal
 import sys
 import tempfile
@@ -29,7 +32,7 @@ from tests.debian_source import POSTGRESQL, fetch
 from tests.postgresql_server import PostgresqlServer
 from tests.regression.expected import is_expected
 from tests.regression.play import run_file
-from tests.regression.scripts import load
+from tests.regression.scripts import SETUP, load
 from tests.regression.sides import HOSTS, STOCK
 
 FILES = (
@@ -42,13 +45,17 @@ ROLES = ("superuser", "owner")
 REQUIRED_SHARE = 0.99
 
 
+def is_undocumented(result, finding):
+    return result.name in FILES and finding.kind != "break" and not is_expected(finding)
+
+
 def show(result):
     lines = [
         f"{result.role} {result.name}: {result.compared} statements, {result.count('refused')} refused, "
         f"{result.count('differs')} differ, {result.seconds:.0f} s"
     ]
     for finding in result.findings:
-        if not is_expected(finding):
+        if finding.kind == "break" or is_undocumented(result, finding):
             lines.append(f"  {result.name}:{finding.line} {finding.kind}: {' '.join(finding.sql.split())[:200]}")
             lines.append(f"      {finding.detail[:600]}")
     print("\n".join(lines), flush=True)
@@ -73,7 +80,7 @@ def summarize(results, required_share):
     """Print one role's totals, and return whether it has passed."""
     compared = sum(result.compared for result in results)
     refused, differ, breaks = (sum(each.count(kind) for each in results) for kind in ("refused", "differs", "break"))
-    unexpected = sum(not is_expected(finding) for result in results for finding in result.findings) - breaks
+    unexpected = sum(is_undocumented(result, finding) for result in results for finding in result.findings)
     agreeing = compared - refused - differ
     share = agreeing / max(compared, 1)
     print(
@@ -89,16 +96,20 @@ def main():
         "python -m tests.regression", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("names", nargs="*", help="only these files, without .sql; their share may be any")
+    parser.add_argument("--sample", type=int, default=0, metavar="N", help="draw N more files from all of them")
+    parser.add_argument("--seed", type=int, default=0, help="of that sample")
     parser.add_argument("--role", choices=ROLES, help="only this role (default: both, side by side)")
     parser.add_argument("--sql", type=Path, help="a copy of src/test/regress/sql (default: from apt-get source)")
     parser.add_argument("--report", type=Path, help="a directory for all findings, as JSON (they quote the SQL)")
     options = parser.parse_intermixed_args()
     with tempfile.TemporaryDirectory() as directory:
         source = options.sql or fetch(Path(directory), POSTGRESQL, "src/test/regress/sql")
-        scripts = {name: load(source, name) for name in options.names or FILES}
+        others = sorted({path.stem for path in source.glob("*.sql")} - {SETUP, *options.names})
+        chosen = [*options.names, *random.Random(options.seed).sample(others, options.sample)]
+        scripts = {name: load(source, name) for name in chosen or FILES}
     with ThreadPoolExecutor() as pool:
         runs = list(pool.map(lambda role: run_role(role, scripts, options), [options.role] if options.role else ROLES))
-    passed = [summarize(results, 0 if options.names else REQUIRED_SHARE) for results in runs]
+    passed = [summarize(results, 0 if chosen else REQUIRED_SHARE) for results in runs]
     return int(not all(passed))
 
 

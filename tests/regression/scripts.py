@@ -16,6 +16,7 @@ TOKEN = re.compile(
 )
 NESTING = {"(": 1, ")": -1}
 BODY_NESTING = NESTING | {"ATOMIC": 1, "CASE": 1, "END": -1}  # in a function's BEGIN ATOMIC
+SETUP = "test_setup"  # the file that creates the objects which the others share
 RECONNECT = "\\c"
 COPY_IN = re.compile(r"COPY\b.*\bFROM\s+STD(IN|OUT)\b", FLAGS)
 COPY_DATA = re.compile(r"[^\n]*\n((?:(?!--|copy\b)[^\n]*\n)*?)\\\.\n", re.IGNORECASE)
@@ -62,7 +63,7 @@ def load(directory, name):
     """Return a file's statements, after those of test_setup.sql that create the shared objects that it names."""
     text = (directory / f"{name}.sql").read_text(errors="replace")
     setup = []
-    for _, sql, _ in split((directory / "test_setup.sql").read_text()):
+    for _, sql, _ in split((directory / f"{SETUP}.sql").read_text()):
         if shared := SHARED_OBJECT.match(sql):
             is_needed = re.search(rf"\b{shared[1]}\b", text, FLAGS)
         else:

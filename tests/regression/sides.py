@@ -6,6 +6,7 @@ import re
 import subprocess
 import tempfile
 import time
+from collections import Counter
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -14,6 +15,7 @@ import psycopg
 from django.conf import settings
 from psycopg.sql import SQL, Identifier
 
+from raftlog.operations.divergence.definitions import compare_members
 from raftlog.testing.processes import ProcessCluster
 
 HOSTS = ("a", "b", "c")
@@ -28,7 +30,9 @@ CREATE ROLE {NODE} LOGIN BYPASSRLS IN ROLE {OWNER}, pg_read_all_data, pg_write_a
 GRANT SET ON PARAMETER session_replication_role TO {NODE}"""
 TIMEOUT = 30  # seconds for a proposal, and for the followers to catch up
 OPTIONS = {"ELECTION_TIMEOUT": 3.0, "PROPOSAL_TIMEOUT": TIMEOUT, "SEGMENT_BYTES": 4 << 20}
-ALARMING = re.compile(r"(cannot apply entry|the database of . has diverged|replaced the database|CRITICAL).*")
+ALARMING = re.compile(
+    r"(cannot apply entry|pulls a snapshot|the database of . has diverged|replaced the database|CRITICAL).*"
+)
 OTHER_ROLES = "SELECT rolname FROM pg_roles WHERE rolname !~ '^pg_' AND rolname <> ALL (%s)"
 # The kind, owner, privileges and rows of each relation of the project.
 RELATIONS = """
@@ -153,12 +157,15 @@ class Sides:
         return new
 
     def compare_schemas(self):
-        """Raise Break unless pg_dump finds the same objects on all hosts."""
+        """Raise Break unless both pg_dump and the nodes themselves find the same definitions on all hosts."""
+        report = compare_members(self.cluster["a"].settings, {node.node_id: node.address for node in self.cluster})
+        if report != (list(HOSTS), []):
+            raise Break(f"the nodes do not find the same definitions: {report}")
         dumps = []
         for name in HOSTS:
             where = f"host=127.0.0.1 port={self.ports[name]} user=postgres dbname={DATABASE}"
             command = [Path(os.environ.get("PGBIN", ""), "pg_dump"), "--schema-only", "--exclude-schema=raftlog", where]
             lines = subprocess.check_output(command, text=True).splitlines()
-            dumps.append({line for line in lines if not line.startswith("\\")})  # \restrict has a random key
-        if differences := set.union(*dumps) - set.intersection(*dumps):
-            raise Break(f"the hosts' schemas differ: {sorted(differences)}")
+            dumps.append(Counter(line for line in lines if not line.startswith("\\")))  # \restrict has a random key
+        if differences := differing(*dumps):
+            raise Break(f"the hosts' definitions differ: {differences}")
