@@ -14,6 +14,24 @@ import django
 LONGEST = 300  # seconds for one seed and for making its program smaller; a longer run hangs
 
 
+def run_beside_writers(seeds: range, *, is_whole: bool) -> int:
+    from tests.differential.beside_writers import HOSTS, run_seed
+    from tests.differential.run import run_steps
+    from tests.differential.shrinking import shrink
+
+    migrations = failures = 0
+    for seed in seeds:
+        found, applied = run_seed(seed)
+        migrations += applied
+        print(f"seed {seed}: {migrations} migrations so far", end="\r", file=sys.stderr, flush=True)
+        if found is not None:
+            failures += 1
+            smallest = found if is_whole else shrink(found, lambda steps: run_steps("postgresql", steps, HOSTS))
+            print(f"=== seed {seed} ===\n{smallest}\n", flush=True)
+    print(f"{migrations} migrations were applied beside writers, and {failures} of {len(seeds)} seeds have failed")
+    return failures > 0
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.differential", description=__doc__)
     parser.add_argument("--seeds", default="0-99", help="A-B, both included, or one (default: 0-99)")
@@ -27,6 +45,11 @@ def main() -> int:
     parser.add_argument(
         "--large", action="store_true", help="treat nearly every statement, table and transaction as large"
     )
+    parser.add_argument(
+        "--beside-writers",
+        action="store_true",
+        help="on PostgreSQL, run migrations while a writer on each host commits",
+    )
     options = parser.parse_args()
     first, _, last = options.seeds.partition("-")
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
@@ -38,6 +61,8 @@ def main() -> int:
 
     if options.fault and options.fault not in FAULTS:
         parser.error(f"--fault {options.fault}: there are {', '.join(FAULTS)}")
+    if options.beside_writers:
+        return run_beside_writers(range(int(first), int(last or first) + 1), is_whole=options.whole)
     failures = 0
     for engine in options.engine or ["sqlite3", "postgresql"]:
         began = time.monotonic()

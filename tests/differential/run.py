@@ -14,6 +14,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from django.db import models
+from django.db.migrations.state import ProjectState
+
 from tests.differential import application, compare, project
 from tests.differential.pictures import Picture, of_postgresql, of_sqlite
 from tests.differential.shrinking import Difference
@@ -28,10 +31,10 @@ MEMORY = Path("/dev/shm")
 class Sides:
     """Fresh databases of all sides."""
 
-    def __init__(self, engine: str, directory: Path) -> None:
+    def __init__(self, engine: str, directory: Path, hosts: int) -> None:
         self._picture: Callable[[Any], Picture] = of_sqlite if engine == "sqlite3" else of_postgresql
-        self.stock = Stock(engine, directory)
-        self.raftlog = Raftlog(engine, directory)
+        self.stock = Stock(engine, directory, hosts)
+        self.raftlog = Raftlog(engine, directory, hosts)
 
     def run(self, step: Step) -> tuple[str, str]:
         """Run a step on both sides. Returns kind and words of the difference, or "" and "" if there is none."""
@@ -65,10 +68,10 @@ class Sides:
 
 
 @contextmanager
-def fresh(engine: str) -> Iterator[Sides]:
+def fresh(engine: str, hosts: int = HOSTS) -> Iterator[Sides]:
     directory = Path(tempfile.mkdtemp(prefix="differential-", dir=MEMORY if MEMORY.is_dir() else None))
     try:
-        sides = Sides(engine, directory)
+        sides = Sides(engine, directory, hosts)
         try:
             yield sides
         finally:
@@ -96,16 +99,20 @@ def write(rng: random.Random, engine: str, number: int, sides: Sides) -> Step:
     """The next step. It can use the models that the stock side has by now."""
     state = sides.stock.state
     writer = Writer(rng, engine, number)
-    made = [model for model in state.apps.get_models() if model._meta.app_label == APP]
-    made.sort(key=lambda model: model.__name__)  # Django makes them in the order of a set
+    made = models_of(state)
     migrates = not made or rng.random() < 0.3
     step = project.migration(writer, state) if migrates else application.step(writer, made)
     return replace(step, host=rng.randrange(HOSTS))
 
 
-def run_steps(engine: str, steps: Iterable[Step]) -> Difference | None:
+def models_of(state: ProjectState) -> list[type[models.Model]]:
+    made = [model for model in state.apps.get_models() if model._meta.app_label == APP]
+    return sorted(made, key=lambda model: model.__name__)  # Django makes them in the order of a set
+
+
+def run_steps(engine: str, steps: Iterable[Step], hosts: int = HOSTS) -> Difference | None:
     done: list[Step] = []
-    with fresh(engine) as sides:
+    with fresh(engine, hosts) as sides:
         for step in steps:
             done.append(step)
             kind, words = sides.run(step)

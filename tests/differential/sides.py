@@ -1,6 +1,7 @@
 """The sides of the differential test, which run a program: Django's own backend, and two hosts with raftlog.
 
-Each side has two connections, one for each host. Those of the stock side lead to the same database.
+Each side has a connection for each host. Those of the stock side lead to the same database. On PostgreSQL, each host
+has a second connection, which writes beside a migration.
 """
 
 from __future__ import annotations
@@ -34,13 +35,14 @@ class Side:
         self.state = ProjectState()
         # Each applied migration, with the state before it.
         self._applied: list[tuple[migrations.Migration, ProjectState]] = []
+        self._notes: list[Any] = []  # of the current step
 
     def settle(self) -> None:
         """Wait until all hosts have applied all entries. Raises the errors of their databases."""
 
     def run(self, step: Step) -> list[Any]:
         """Run the step, and return its notes. An exception becomes a note, too."""
-        notes: list[Any] = []
+        notes = self._notes = []
         alias = self.aliases[step.host]
         is_process = step.kind in ("migrate", "unmigrate")  # of its own: findings/sqlite-stale-schema.sh
         if is_process:
@@ -90,12 +92,22 @@ class Side:
 
     def _migrate(self, step: Step, alias: str) -> None:
         migration = migrations.Migration(f"{len(self._applied):04}", APP)
-        migration.operations = [eval(child.text, NAMES) for child in step.children]
+        migration.operations = [self._operation(child) for child in step.children]
         migration.atomic = step.text != "atomic=False,"
         with connections[alias].schema_editor(atomic=migration.atomic) as editor:
             after = migration.apply(self.state.clone(), editor)
         self._applied.append((migration, self.state))
         self.state = after
+
+    def _operation(self, step: Step) -> Any:
+        if step.kind != "beside":
+            return eval(step.text, NAMES)
+        return migrations.RunPython(lambda apps, editor: self._write_beside(step), migrations.RunPython.noop)
+
+    def _write_beside(self, step: Step) -> None:
+        """Commit a transaction while the migration is open. It fails, instead of waiting for the migration's locks."""
+        transaction_steps = (Step("code", "run('SET LOCAL lock_timeout = 10')"), *step.children)
+        self._run(Step("attempt", children=transaction_steps), second_alias(self.aliases[step.host]), self._notes)
 
     def _unmigrate(self, alias: str) -> None:
         if self._applied:
@@ -112,6 +124,10 @@ class Side:
         """Remove what was made for this side."""
 
 
+def second_alias(alias: str) -> str:
+    return f"{alias}_second"
+
+
 def row(instance: models.Model) -> dict[str, Any]:
     """The values of a row without its keys, which differ between the sides."""
     return {
@@ -124,15 +140,16 @@ def row(instance: models.Model) -> dict[str, Any]:
 class Stock(Side):
     """Django's own backend."""
 
-    def __init__(self, engine: str, directory: Path) -> None:
+    def __init__(self, engine: str, directory: Path, hosts: int) -> None:
         self.engine = engine
         if engine == "sqlite3":
             database = {"NAME": str(directory / "stock.sqlite3"), "OPTIONS": OPTIONS}
         else:
-            database = postgresql.settings(HOSTS)
+            database = postgresql.settings(hosts)
         database["ENGINE"] = f"django.db.backends.{engine}"
-        super().__init__([f"stock{number}" for number in range(HOSTS)])
-        for alias in self.aliases:
+        super().__init__([f"stock{number}" for number in range(hosts)])
+        self._all_aliases = [*self.aliases, *map(second_alias, self.aliases)]
+        for alias in self._all_aliases:
             connections.databases[alias] = {**connections.databases["default"], **database}
         self._database = database
 
@@ -143,27 +160,32 @@ class Stock(Side):
         return postgresql.connect(self._database)
 
     def close(self) -> None:
-        for alias in self.aliases:
+        for alias in self._all_aliases:
             connections[alias].close()
             del connections[alias]
             del connections.databases[alias]
 
 
 class Raftlog(Side):
-    """Two hosts of one cluster."""
+    """The hosts of one cluster."""
 
-    def __init__(self, engine: str, directory: Path) -> None:
+    def __init__(self, engine: str, directory: Path, hosts: int) -> None:
         self.engine = engine
-        made = sqlite_cluster.Cluster(directory, HOSTS, **OPTIONS) if engine == "sqlite3" else postgresql.Cluster(HOSTS)
+        made = sqlite_cluster.Cluster(directory, hosts, **OPTIONS) if engine == "sqlite3" else postgresql.Cluster(hosts)
         self.cluster = made
         super().__init__([host.name for host in made.hosts])
-        for raw in self.raw() if engine == "postgresql" else []:
-            raw.execute("SET lock_timeout = '5s'")  # one thread runs both hosts: a longer wait would never end
+        self._second_connections = []
+        for host in made.hosts if engine == "postgresql" else []:
+            # One thread runs all hosts, so a longer wait would never end.
+            host.replica.connection.execute("SET lock_timeout = '5s'")
+            second = postgresql.Running(second_alias(host.name), host.connection.settings_dict, host)
+            self._second_connections.append(second)
 
     def settle(self) -> None:
         if self.cluster.entries:
             for host in self.cluster.hosts:
                 host.catch_up()
+                assert self.engine == "sqlite3" or not host.alarms, host.alarms
 
     def be_slow(self, alias: str) -> None:
         local = connections[alias].local_transaction
@@ -176,4 +198,6 @@ class Raftlog(Side):
         return [host.raw if self.engine == "sqlite3" else host.replica.connection for host in self.cluster.hosts]
 
     def close(self) -> None:
+        for second in self._second_connections:
+            second.close()
         self.cluster.close()

@@ -48,6 +48,7 @@ class Step:
     """`kind` is "migrate" (with operations as children), "operation", "unmigrate", "atomic", "attempt" or "code".
 
     "unmigrate" undoes the last migration. "attempt" is an atomic() block that notes its exception, and continues.
+    Among a migration's operations, "beside" is a transaction that another connection commits at that point.
     `host` is the number of the host on which the step runs.
     """
 
@@ -61,8 +62,9 @@ class Step:
             return self.text
         if self.kind == "operation":
             return f"{self.text},"
-        if self.kind in ("atomic", "attempt"):
-            return f"with {self.kind}():\n" + textwrap.indent(
+        if self.kind in ("atomic", "attempt", "beside"):
+            host = f"host={self.host}" if self.kind == "beside" else ""
+            return f"with {self.kind}({host}):\n" + textwrap.indent(
                 "\n".join(child.source() for child in self.children), "    "
             )
         inside = "".join(f"\n{textwrap.indent(child.source(), '    ')}" for child in self.children)

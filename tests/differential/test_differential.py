@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 from tests.backends.sizes import low_thresholds
+from tests.differential import beside_writers
 from tests.differential.faults import FAULTS, put_back
 from tests.differential.run import run_seed, run_steps
 from tests.differential.shrinking import Difference, shrink
@@ -24,6 +25,15 @@ def test_generated_projects_do_the_same_with_raftlog(engine, option, django_db_b
         for seed in seeds(SEEDS[engine]):
             found = run_seed(engine, seed)
             assert found is None, f"python -m tests.differential --engine {engine} --seeds {seed}{option}\n{found}"
+
+
+@pytest.mark.postgresql
+@pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")
+def test_migrations_beside_a_writer_on_each_host_do_the_same_with_raftlog(django_db_blocker):
+    with django_db_blocker.unblock():
+        for seed in seeds(2):
+            found = beside_writers.run_seed(seed).difference
+            assert found is None, f"python -m tests.differential --beside-writers --seeds {seed}\n{found}"
 
 
 def test_a_failing_program_is_made_smaller():
