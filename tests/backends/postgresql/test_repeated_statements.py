@@ -180,6 +180,13 @@ def test_a_definition_that_depends_on_a_temporary_object_is_refused(cluster, sql
         one.run(sql)
 
 
+def test_the_body_of_a_function_may_name_a_temporary_table(cluster):
+    one, _ = cluster.hosts
+    one.run("CREATE TEMPORARY TABLE scratch (n int)")
+    one.run("CREATE FUNCTION total() RETURNS bigint LANGUAGE sql AS 'SELECT sum(n) FROM scratch'")
+    assert on_follower(cluster, "SELECT to_regproc('total')::text") == [("total",)]
+
+
 @pytest.mark.parametrize(
     "sql",
     [

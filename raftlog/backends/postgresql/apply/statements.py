@@ -107,7 +107,8 @@ class StatementRepeater:
             cursor.execute(BEGIN_SCHEMA_STATEMENT)
             if with_triggers:
                 cursor.execute("SET LOCAL session_replication_role = origin")
-            self._settings.switch_to_origin(step.settings)
+            # The primary has checked the body of a function, which may name its session's temporary tables.
+            self._settings.switch_to_origin(step.settings | {"check_function_bodies": "off"})
             check_constraints.run_statement(cursor, step.sql, execute)
             if with_triggers:  # now, so that what they write is undone too
                 check_constraints.attempt(cursor, partial(execute, _FIRE_DEFERRED))
