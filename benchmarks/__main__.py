@@ -1,5 +1,7 @@
 """Run the same Django site on three hosts, with raftlog, with PostgreSQL and two synchronous standbys, and with Galera.
 
+All systems stay up, and take turns in a shuffled order.
+
 Application processes run on all three hosts, and a proxy delays the links between the hosts. Afterwards the rows on
 each host are compared with the writes that were acknowledged. This requires Linux and a C compiler. A system whose
 servers are not installed is skipped.
@@ -7,7 +9,7 @@ servers are not installed is skipped.
 systems:
   postgresql, galera, sqlite (the stock backend, with all applications on one host), raftlog-sqlite, raftlog-pg
   Append -retry to add the retry middleware (without it, SQLite has transaction_mode IMMEDIATE), -noleases to turn
-  read leases off, and @DIRECTORY to use another checkout of raftlog.
+  read leases off, and @COMMIT or @DIRECTORY to use another build of raftlog.
 """
 
 from __future__ import annotations
@@ -15,24 +17,24 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import os
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from benchmarks.output import comma_separated, describe_machine, tell
-from benchmarks.processes import Processes, ProcessFailed
+from benchmarks.processes import ProcessFailed
+from benchmarks.turns import shuffled
 from benchmarks.whole_site import report
 from benchmarks.whole_site.measure import Row, Site
-from benchmarks.whole_site.network import Network
-from benchmarks.whole_site.systems import system_class
+from benchmarks.whole_site.systems import System, started_systems, system_class
 from benchmarks.whole_site.workloads import WORKLOADS
 
 SYSTEMS = "postgresql,sqlite,raftlog-sqlite,raftlog-sqlite-retry,raftlog-pg,galera"
+SETTINGS = "benchmarks.whole_site.store.settings"
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -46,7 +48,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--workloads", type=comma_separated(str), default=",".join(list(WORKLOADS)[:-2]), help="default: %(default)s")
     add("--rtt", type=comma_separated(float), default="1", help="round trips between hosts, in ms (default: 1)")
     add("--clients", type=comma_separated(int), default="4", help="application processes on each host (default: 4)")
-    add("--repeats", type=int, default=1, help="run all systems in turn this often, and report medians")
+    add("--repeats", type=int, default=1, help="the number of rounds, of which the medians are reported")
     add("--seconds", type=float, default=4.0, help="duration of one measurement (default: 4)")
     add("--warm", type=float, default=3.0, help="seconds of load before each measurement (default: 3)")
     add("--wait", type=float, default=50.0, help="ms of other work in the workload wait (default: 50)")
@@ -64,48 +66,60 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     return options
 
 
-def measure(name: str, directory: Path, options: argparse.Namespace) -> Iterator[Row]:
-    """Start one system, and yield its measurements. Raises ProcessFailed, also if they turn out not to be valid."""
-    with Processes(directory) as processes:
-        system = system_class(name)(processes, name)
-        if missing := system.missing():
-            tell(f"{name} is skipped. To measure it, install {missing}")
-            return
-        tell(f"{name}: starting")
-        network = Network(processes, directory.parent / "delay", system.all_ports)
-        system.start()
-        tell(f"{name}: filling the tables")
-        site = Site(system, network, options)
-        site.start()
-        for rtt, workload, clients in itertools.product(options.rtt, options.workloads, options.clients):
-            network.set_round_trip(rtt)
-            row = site.measure(workload, clients)
-            tell(f"{name}: {workload}, {rtt:g} ms, 3 x {clients}: {row['rate']:.0f}/s")
-            yield {"system": name, "workload": workload, "rtt": rtt, "clients": clients, **row}
-        deadline = time.monotonic() + 5  # Galera's reads may lag
-        while (wrong := site.wrong_totals()) and time.monotonic() < deadline:
-            time.sleep(0.5)
-        if trouble := "; ".join(wrong) or system.trouble():
-            raise ProcessFailed(trouble)
-        tell(f"{name}: all hosts have the {site.acknowledged.total()} acknowledged writes")
+def measure(options: argparse.Namespace, failures: list[str]) -> list[Row]:
+    """Return all measurements, except those of a system that has failed. The reason is added to `failures`."""
+    rows: list[Row] = []
+    with ExitStack() as stack:
+        systems = started_systems(options.systems, SETTINGS, stack)
+        sites = {name: Site(system, options) for name, system in systems.items()}
+
+        @contextmanager
+        def dropping_on_failure(name: str) -> Iterator[None]:
+            try:
+                yield
+            except (ProcessFailed, OSError, subprocess.SubprocessError) as error:
+                del sites[name]
+                failures.append(f"The run of {name} failed, and is not included: {error}")
+                tell(failures[-1])
+
+        for name in list(sites):
+            tell(f"{name}: filling the tables")
+            with dropping_on_failure(name):
+                sites[name].start()
+        rounds = itertools.product(options.rtt, options.workloads, options.clients, range(options.repeats))
+        for rtt, workload, clients, _ in rounds:
+            for name in shuffled(sites):
+                systems[name].network.set_round_trip(rtt)
+                with dropping_on_failure(name):
+                    row = sites[name].measure(workload, clients)
+                    tell(f"{name}: {workload}, {rtt:g} ms, 3 x {clients}: {row['rate']:.0f}/s")
+                    rows.append({"system": name, "workload": workload, "rtt": rtt, "clients": clients, **row})
+        for name in list(sites):
+            with dropping_on_failure(name):
+                check(sites[name], systems[name])
+                tell(f"{name}: all hosts have the {sites[name].acknowledged.total()} acknowledged writes")
+    return [row for name in sites for row in rows if row["system"] == name]
+
+
+def check(site: Site, system: System) -> None:
+    """Raise ProcessFailed if the measurements are not valid."""
+    deadline = time.monotonic() + 5  # Galera's reads may lag
+    while (wrong := site.wrong_totals()) and time.monotonic() < deadline:
+        time.sleep(0.5)
+    if trouble := "; ".join(wrong) or system.trouble():
+        raise ProcessFailed(trouble)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
-    rows = [row for path in options.read or () for row in json.loads(path.read_text())]
-    failures = []
-    if not options.read:
+    failures: list[str] = []
+    if options.read:
+        rows = [row for path in options.read for row in json.loads(path.read_text())]
+    else:
         print(describe_machine(), flush=True)
-    with tempfile.TemporaryDirectory(prefix="raftlog-site-") as directory:
-        os.chmod(directory, 0o711)  # database servers run as their own users
-        for number, name in enumerate([] if options.read else options.systems * options.repeats):
-            try:
-                rows += list(measure(name, Path(directory, str(number)), options))
-            except (ProcessFailed, OSError, subprocess.SubprocessError) as error:
-                failures.append(f"A run of {name} failed, and is not included: {error}")
-                tell(failures[-1])
-            if options.json:
-                options.json.write_text(json.dumps(rows, indent=1))
+        rows = measure(options, failures)
+    if options.json:
+        options.json.write_text(json.dumps(rows, indent=1))
     markdown = report.as_markdown(rows) if options.markdown else ()
     print(*report.as_text(rows, with_reasons=options.why), *markdown, *failures, sep="\n")
     return 1 if failures else 0

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import itertools
 import multiprocessing
+import sys
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from multiprocessing.connection import Connection
 from typing import Any, Final
@@ -34,12 +36,26 @@ def closed_loop(target: Target, clients: int, seconds: float, on_ready: Callable
     """
     count = -(-clients // CLIENTS_IN_A_PROCESS)
     shares = [clients // count + (number < clients % count) for number in range(count)]
-    return _run([partial(_blocking, target, share, seconds) for share in shares], seconds, on_ready)
+    with _build_of(target):
+        return _run([partial(_blocking, target, share, seconds) for share in shares], seconds, on_ready)
 
 
 def pipelined(target: Target, seconds: float) -> Measured:
     """One process keeps many puts outstanding. Raises LoadFailed."""
-    return _run([partial(_pipelined, target, seconds)], seconds, lambda: None)
+    with _build_of(target):
+        return _run([partial(_pipelined, target, seconds)], seconds, lambda: None)
+
+
+@contextmanager
+def _build_of(target: Target) -> Iterator[None]:
+    """Have the processes that are spawned meanwhile import the target's build of raftlog."""
+    path = list(sys.path)
+    if checkout := getattr(target, "checkout", None):
+        sys.path.insert(0, str(checkout))
+    try:
+        yield
+    finally:
+        sys.path[:] = path
 
 
 def _blocking(target: Target, clients: int, seconds: float, name: str) -> Callable[[], Measured]:

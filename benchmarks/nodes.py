@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,12 +18,17 @@ TIMEOUT = 60.0  # seconds
 
 
 @contextmanager
-def started(directory: Path, count: int = 3, machine: Literal["log", "database"] = "log") -> Iterator[ProcessCluster]:
+def started(
+    directory: Path, count: int = 3, machine: Literal["log", "database"] = "log", checkout: Path | None = None
+) -> Iterator[ProcessCluster]:
     """Run `count` nodes with fsync on, and wait for a leader. With the machine "log", the nodes apply nothing."""
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
     options = {"CLUSTER": "bench", "PROPOSAL_TIMEOUT": 20}
     settings = SETTINGS if machine == "database" else LOG_ONLY_SETTINGS
-    with ProcessCluster(count, directory, settings_module=settings, options=options) as cluster:
+    command = (sys.executable, "-P", "-m", "django")  # without the working directory, which has this build's package
+    with ProcessCluster(count, directory, settings_module=settings, command=command, options=options) as cluster:
+        for node in cluster if checkout else ():
+            node.environment["PYTHONPATH"] = f"{checkout}{os.pathsep}{node.environment['PYTHONPATH']}"
         cluster.start()
         leader = cluster.wait_for_leader(TIMEOUT)
         if machine == "database":

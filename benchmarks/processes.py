@@ -110,3 +110,10 @@ def family_cpu_seconds(pid: int) -> float:
         with suppress(OSError):  # its parent has its time now
             total += cpu_seconds(member, with_children=True)
     return total
+
+
+def resident_megabytes(pid: int) -> tuple[float, float]:
+    """Return a process's resident memory, and the part of it that no other process shares. Raises OSError."""
+    lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]
+    kilobytes = {name: int(size) for name, size, _ in map(str.split, lines)}
+    return kilobytes["Rss:"] / 1024, (kilobytes["Private_Clean:"] + kilobytes["Private_Dirty:"]) / 1024

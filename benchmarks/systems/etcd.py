@@ -1,56 +1,44 @@
-"""etcd with its default settings, through gRPC as its own clients use it."""
+"""etcd with its default settings, through gRPC."""
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from benchmarks.load import TIMEOUT
 from benchmarks.processes import Processes
 from benchmarks.systems import Put, addresses
+from benchmarks.systems.grpc import GrpcClient
 from benchmarks.systems.json_http import call_once
 
-OUTSTANDING: Final = 1000  # puts in a pipeline; more made it slower
+METHOD: Final = "/etcdserverpb.KV/Put"
+OUTSTANDING: Final = 400  # puts in a pipeline. Their messages fit into the initial flow control window of HTTP/2
 
 
 class EtcdTarget(NamedTuple):
     address: str
 
-    def _method(self) -> Any:
-        """Each call opens a channel, so that the clients of one process do not share an HTTP/2 connection."""
-        import grpc
-
-        channel = grpc.insecure_channel(self.address, options=[("grpc.use_local_subchannel_pool", 1)])
-        return channel, channel.unary_unary("/etcdserverpb.KV/Put")
-
     def connect(self) -> Put:
-        opened = self._method()  # the channel must outlive this call
-        return lambda key, value: opened[1](put_request(key, value), timeout=TIMEOUT)
+        client = GrpcClient(self.address, METHOD)
+
+        def put(key: str, value: bytes) -> None:
+            client.send([put_request(key, value)])
+            client.receive()
+
+        return put
 
     def pipeline(self, seconds: float, size: int) -> int:
-        free, errors = threading.Semaphore(OUTSTANDING), []
-
-        def on_answer(call: Any) -> None:
-            errors.append(call.exception())
-            free.release()
-
-        channel, put = self._method()
-        end, count = time.monotonic() + seconds, 0
-        with channel:
+        end, sent, answered = time.monotonic() + seconds, 0, 0
+        with closing(GrpcClient(self.address, METHOD)) as client:
             while time.monotonic() < end:
-                free.acquire()
-                request = put_request(f"key-{count % OUTSTANDING}", b"x" * size)
-                put.future(request, timeout=TIMEOUT).add_done_callback(on_answer)
-                count += 1
-            for _ in range(OUTSTANDING):
-                free.acquire()
-        for error in filter(None, errors):
-            raise error
-        return count
+                numbers = range(sent, sent := answered + OUTSTANDING)
+                client.send(put_request(f"key-{number % OUTSTANDING}", b"x" * size) for number in numbers)
+                answered += client.receive()
+            while answered < sent:
+                answered += client.receive()
+        return answered
 
 
 def put_request(key: str, value: bytes) -> bytes:

@@ -19,9 +19,10 @@ from raftlog.raft.server.ports import Proposer
 
 @dataclass(frozen=True)
 class OnHost:
-    """`environment` is that of the host's node."""
+    """`environment` is that of the host's node, and `checkout` the directory of another build of raftlog, if any."""
 
     environment: Mapping[str, str]
+    checkout: Path | None = None
 
     def set_up(self) -> None:
         """Call this in a worker process, which has no other settings."""
@@ -60,6 +61,6 @@ TARGETS = {"log": LogTarget, "database": OrmTarget}
 
 
 @contextmanager
-def start(machine: Literal["log", "database"], directory: Path) -> Iterator[OnHost]:
-    with started(directory, 3, machine) as cluster:
-        yield TARGETS[machine](cluster[cluster.wait_for_leader(TIMEOUT)].environment)
+def start(machine: Literal["log", "database"], directory: Path, checkout: Path | None = None) -> Iterator[OnHost]:
+    with started(directory, 3, machine, checkout) as cluster:
+        yield TARGETS[machine](cluster[cluster.wait_for_leader(TIMEOUT)].environment, checkout)

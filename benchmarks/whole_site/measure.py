@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from benchmarks.processes import ProcessFailed, family_cpu_seconds
-from benchmarks.whole_site.network import Network
 from benchmarks.whole_site.systems import HOSTS, System
 from benchmarks.whole_site.worker import Request
 from benchmarks.whole_site.workloads import USERS_EACH
@@ -36,8 +35,8 @@ class Sample(NamedTuple):
 class Site:
     """The application processes of one system. Process number n runs on host n modulo 3."""
 
-    def __init__(self, system: System, network: Network, options: Namespace) -> None:
-        self._system, self._network, self._options = system, network, options
+    def __init__(self, system: System, options: Namespace) -> None:
+        self._system, self._options = system, options
         self._workers: list[subprocess.Popen[str]] = []
         self.acknowledged: Counter[str] = Counter()  # writes, by view
 
@@ -91,7 +90,7 @@ class Site:
     def _sample(self, at: float) -> Sample:
         time.sleep(max(at - time.monotonic(), 0))
         cpu = Counter[str]()
-        now, traffic = time.monotonic(), self._network.traffic()
+        now, traffic = time.monotonic(), self._system.network.traffic()
         for name, process in self._system.processes.running.items():
             cpu[" ".join(name.split("-")[:2])] += family_cpu_seconds(process.pid)
         return Sample(now, *traffic, cpu)
@@ -141,6 +140,7 @@ def figures(requests: Sequence[tuple[str, Request]], before: Sample, after: Samp
         "errors": sum(not request.is_ok for _, request in requests),
         "cpu_top": max(by_host),
         "cpu_all": sum(by_host),
+        "cpu_nodes": sum(ms for name, ms in ms_each.items() if name.startswith("node ")),
         "msgs": messages / max(count, 1),
         "busy": sum(used.values()) / seconds,
         "late_ms": (after.lateness - before.lateness) / max(messages, 1),

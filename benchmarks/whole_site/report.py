@@ -28,6 +28,7 @@ COLUMNS: Final = {
     "errors": Column("errors", 0, "failed requests, in all repeats"),
     "CPU top": Column("cpu_top", 1, "ms of CPU time for each request, of the busiest host's application and servers"),
     "CPU all": Column("cpu_all", 1, "the same for all three hosts"),
+    "nodes": Column("cpu_nodes", 1, "the part of that which raftlog's three nodes use"),
     "msgs": Column("msgs", 1, "messages between hosts for each request"),
     "busy": Column("busy", 2, "cores in use. If the machine has many more, the limit is waiting rather than CPU time"),
 }

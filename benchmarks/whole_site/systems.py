@@ -13,19 +13,22 @@ import shutil
 import socket
 import sqlite3
 import sys
+import tempfile
 from abc import ABC, abstractmethod
-from contextlib import closing
+from collections.abc import Iterable
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.output import tell
 from benchmarks.processes import Processes
-from benchmarks.whole_site.network import FAR, NEAR
+from benchmarks.turns import ROOT, checkout_of
+from benchmarks.whole_site.network import FAR, NEAR, Network
 from raftlog.conf import load_settings
 from raftlog.operations.ask import connect
 from raftlog.testing.processes import free_ports
 
 HOSTS: Final = "abc"
-ROOT: Final = Path(__file__).resolve().parents[2]
 GALERA: Final = Path("/usr/lib/galera/libgalera_smm.so")
 RAFTLOG_WORDS: Final = {"raftlog", "sqlite", "pg", "retry", "noleases"}
 
@@ -43,7 +46,10 @@ def _options(values: dict[str, Any]) -> list[str]:
 class System(ABC):
     """One system. Its processes are named ROLE-HOST, and the parent of their directory lasts for the whole run."""
 
-    def __init__(self, processes: Processes, name: str) -> None:
+    network: Network  # started_systems() sets it
+
+    def __init__(self, processes: Processes, name: str, settings_module: str) -> None:
+        self._settings_module = settings_module
         self.processes, self.directory = processes, processes.directory
         self.all_ports = free_ports(6)
         self.ports = dict(zip(HOSTS, self.all_ports[:3], strict=True))  # of the database servers
@@ -71,7 +77,7 @@ class System(ABC):
         return {
             **os.environ,
             "STORE_SETTINGS": json.dumps(self.settings(host)),
-            "DJANGO_SETTINGS_MODULE": "benchmarks.whole_site.store.settings",
+            "DJANGO_SETTINGS_MODULE": self._settings_module,
             "PYTHONPATH": str(ROOT),
             "PYTHONDONTWRITEBYTECODE": "",
         }
@@ -176,7 +182,8 @@ class Raftlog(WithPostgreSQL):
 
     def start(self) -> None:
         if self.checkout:  # Python looks in the working directory first
-            (self.directory / "raftlog").symlink_to(Path(self.checkout, "raftlog").resolve(strict=True))
+            checkout = checkout_of(self.checkout, self.directory / "checkout")
+            (self.directory / "raftlog").symlink_to(checkout / "raftlog")
         for host in HOSTS if "pg" in self.words else ():
             self.create(host)
             self.serve(host, listen_addresses=NEAR, max_prepared_transactions="200")
@@ -312,3 +319,21 @@ def system_class(name: str) -> type[System]:
     if name.startswith("raftlog-") and RAFTLOG_WORDS.issuperset(name.partition("@")[0].split("-")):
         return Raftlog
     return {"postgresql": Standbys, "sqlite": StockSQLite, "galera": Galera}[name]
+
+
+def started_systems(names: Iterable[str], settings_module: str, stack: ExitStack) -> dict[str, System]:
+    """Start those of the systems that are installed. They run until `stack` is closed. Raises ProcessFailed."""
+    directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-site-")))
+    directory.chmod(0o711)  # database servers run as their own users
+    systems = {}
+    for number, name in enumerate(names):
+        processes = stack.enter_context(Processes(directory / str(number)))
+        system = system_class(name)(processes, name, settings_module)
+        if missing := system.missing():
+            tell(f"{name} is skipped. To measure it, install {missing}")
+            continue
+        tell(f"{name}: starting")
+        system.network = Network(processes, directory / "delay", system.all_ports)
+        system.start()
+        systems[name] = system
+    return systems

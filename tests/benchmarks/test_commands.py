@@ -4,16 +4,24 @@ import json
 
 import pytest
 
-from benchmarks.commands.__main__ import ROOT, Turn, main, summarize
+from benchmarks.commands.__main__ import Turn, main, summarize
+from benchmarks.turns import ROOT
+from tests import services
 
 
 def test_a_ratio_is_taken_within_each_round_so_that_a_drifting_machine_cancels_out():
-    rounds = [{"before": Turn(speed, 1, 1), "now": Turn(2 * speed, 1, 1)} for speed in (10, 100, 40)]
-    assert summarize(rounds)["rate"] == {"before": 40, "now": 80, "ratio": 2, "lowest": 2, "highest": 2}
+    speeds = (10, 100, 40)
+    found = summarize(
+        {"now": [Turn(2 * each, 1, 1) for each in speeds], "before": [Turn(each, 1, 1) for each in speeds]}
+    )
+    assert (found["now"]["rate"], found["before"]["rate"], found["before"]["rate_ratio"]) == (80, 40, (2, 2, 2))
 
 
 @pytest.mark.long("benchmarks")
 def test_a_short_run_beside_this_build_measures_both(capsys):
-    main(["--before", str(ROOT), "--loads", "16", "--rounds", "1", "--seconds", "0.5", "--json"])
-    found = json.loads(capsys.readouterr().out)["16"]
-    assert all(found[measure][build] > 0 for measure in Turn._fields for build in ("before", "now"))
+    services.program("gcc")
+    systems = f"raftlog-sqlite,raftlog-sqlite@{ROOT}"
+    main(["--systems", systems, "--loads", "16", "--rounds", "1", "--seconds", "0.5", "--json"])
+    found = json.loads(capsys.readouterr().out)
+    assert [each["rate"] > 0 for each in found["loads"]["16, 0 ms"].values()] == [True, True]
+    assert found["memory"]["raftlog-sqlite"]["worker"][0] > 0

@@ -1,6 +1,7 @@
 """The load generator, and the systems that it measures."""
 
 import time
+from contextlib import ExitStack
 from typing import NamedTuple
 
 import pytest
@@ -51,9 +52,9 @@ def test_rqlite_reports_a_failed_statement_in_its_result():
 
 
 @pytest.mark.parametrize("name", ["etcd", "rqlite"])
-def test_another_system_can_be_measured_if_it_is_installed(name, tmp_path):
+def test_another_system_can_be_measured_if_it_is_installed(name):
     if missing := logs.missing(name):
         pytest.skip(f"requires {missing}")
-    with logs.SYSTEMS[name](tmp_path) as target:
-        figures = dict(logs.measure(target, [2], 0.2))
+    with ExitStack() as stack:
+        figures = dict(logs.measure(logs.start(name, stack), [2], 0.2))
     assert figures["Writes/s, 2 clients"] > 0

@@ -1,13 +1,13 @@
-"""README's `buy`, in the form that the checkout under test requires."""
+"""README's `buy`, in the form that the system under test requires."""
 
+from django.db import transaction
 from django.utils import timezone
-from shop.models import Item, Order
 
 import raftlog
+from benchmarks.commands.shop.models import Item, Order
 
 
-def place_order(item_id, quantity, **fields):
-    item = Item.objects.get(pk=item_id)
+def place_order(item, quantity, **fields):
     if item.stock < quantity:
         raise ValueError(f"only {item.stock} left")
     item.stock -= quantity
@@ -15,14 +15,19 @@ def place_order(item_id, quantity, **fields):
     return Order.objects.create(item=item, quantity=quantity, **fields).pk
 
 
+@transaction.atomic
+def buy_in_transaction(item_id, quantity):
+    return place_order(Item.objects.select_for_update().get(pk=item_id), quantity, placed_at=timezone.now())
+
+
 if "is_applying" in raftlog.__all__:  # up to commit 2f97e7b7, every host ran the function
 
     @raftlog.command(raises=[ValueError])
     def buy(ctx, *, item_id: int, quantity: int) -> int:
-        return place_order(item_id, quantity, id=ctx.index, placed_at=ctx.now)
+        return place_order(Item.objects.get(pk=item_id), quantity, id=ctx.index, placed_at=ctx.now)
 
 else:
 
     @raftlog.command(raises=[ValueError])
     def buy(item_id: int, quantity: int) -> int:
-        return place_order(item_id, quantity, placed_at=timezone.now())
+        return place_order(Item.objects.get(pk=item_id), quantity, placed_at=timezone.now())

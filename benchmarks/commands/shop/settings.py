@@ -1,7 +1,15 @@
-"""Those of raftlog.testing, and this app."""
+"""The settings of one host. System.environment() provides the parts that differ."""
 
-from raftlog.testing.node_settings import *  # noqa: F403
-from raftlog.testing.node_settings import LOGGING
+import json
+import os
 
-INSTALLED_APPS = ["raftlog", "shop"]
-LOGGING["loggers"]["raftlog"]["level"] = "WARNING"  # type: ignore[index]
+_GIVEN = json.loads(os.environ["STORE_SETTINGS"])
+
+SECRET_KEY = "a key for this benchmark only, long enough to be one"
+USE_TZ = True
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+INSTALLED_APPS = ["benchmarks.commands.shop"]
+DATABASES = {"default": {**_GIVEN["database"], "CONN_MAX_AGE": None}}
+if _GIVEN["raftlog"]:
+    INSTALLED_APPS.append("raftlog")
+    RAFTLOG = _GIVEN["raftlog"] | {"SCRUB_BYTES_PER_SECOND": 0}  # the scrubber would add noise

@@ -1,0 +1,45 @@
+"""Fair comparisons on a machine whose speed drifts: all systems stay up, and take short turns in a shuffled order."""
+
+from __future__ import annotations
+
+import io
+import random
+import subprocess
+import tarfile
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from statistics import median
+from typing import Final, NamedTuple
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+
+
+class Ratio(NamedTuple):
+    """The median and the range of the ratios within each round."""
+
+    median: float
+    lowest: float
+    highest: float
+
+    def __str__(self) -> str:
+        return f"{self.median:.2f} ({self.lowest:.2f} to {self.highest:.2f})"
+
+
+def ratio_of(values: Sequence[float], controls: Sequence[float]) -> Ratio:
+    """Both arguments have one figure for each round."""
+    ratios = [value / control for value, control in zip(values, controls, strict=True)]
+    return Ratio(median(ratios), min(ratios), max(ratios))
+
+
+def shuffled(names: Collection[str]) -> list[str]:
+    return random.sample(sorted(names), len(names))
+
+
+def checkout_of(build: str, directory: Path) -> Path:
+    """Return the directory with a build's package. `build` is that directory, or a commit to extract."""
+    if Path(build).is_dir():
+        return Path(build).resolve()
+    archive = subprocess.run(["git", "archive", build, "raftlog"], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
+    with tarfile.open(fileobj=io.BytesIO(archive)) as files:
+        files.extractall(directory, filter="data")
+    return directory
