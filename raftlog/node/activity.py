@@ -12,7 +12,17 @@ from django.db import Error, connections
 from msgspec.structs import replace
 
 from raftlog.apply.administration import administration_of
-from raftlog.client.waits import REPORT_INTERVAL, ROUTINE_INTERVAL, SLOW, Activity, Causes, ProcessReport, WaitEvent
+from raftlog.client.waits import (
+    NOT_ANSWERING,
+    REPORT_INTERVAL,
+    REPORT_REQUEST,
+    ROUTINE_INTERVAL,
+    SLOW,
+    Activity,
+    Causes,
+    ProcessReport,
+    WaitEvent,
+)
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.status.activity import REQUEST, NodeActivity, ask_members
 from raftlog.raft.server.component import AskPeer, Component, request
@@ -21,9 +31,6 @@ from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
 from raftlog.utils import clock
 
-REPORT_REQUEST: Final = "report_waits"
-REPORT_TIMEOUT: Final = 0.5  # seconds
-NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
 COMMITTING: Final = "a transaction that is committing holds the lock"
 CURRENT_FOR: Final = 2.0  # seconds after a report in which its process is assumed to be still waiting
 FEED_READ_FOR: Final = 3 * ROUTINE_INTERVAL  # the same for a process that reads the change feed

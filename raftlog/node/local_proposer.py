@@ -9,7 +9,6 @@ from raftlog.client.this_process import current_node
 from raftlog.client.waits import reporter
 from raftlog.commands.hooks import hook_threads
 from raftlog.conf import load_settings
-from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer
 from raftlog.raft.server.ports import Proposer
 from raftlog.utils import forks
@@ -30,10 +29,11 @@ def use_only_raft_run() -> None:
 def local_proposer() -> Proposer:
     """Return this process's proposer: its own node under `raft run`, and a HostProposer otherwise."""
     global _host
-    current: Node | None = current_node()
+    current = current_node()
     if current is not None:
         reporter.has_node, reporter.send = (lambda: True), lambda report: current.activity.receive({"report": report})
-        return current.service
+        service: Proposer = current.service
+        return service
     with _guard:
         if _host is None:
             _host = HostProposer(load_settings())

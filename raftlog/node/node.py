@@ -66,7 +66,7 @@ from raftlog.raft.server.ports import ChannelFactory, Outcome, PeerChannel, Stat
 from raftlog.raft.server.primary_progress import PrimaryProgress
 from raftlog.raft.server.scrubber import Scrubber
 from raftlog.raft.server.server import RaftServer
-from raftlog.raft.server.threads import NodeThread
+from raftlog.raft.server.threads import STOP_TIMEOUT, NodeThread
 from raftlog.raft.transport.client_messages import MAX_WAITING_PROPOSALS
 from raftlog.raft.transport.handshake import Identity, RemoteHello
 from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
@@ -79,7 +79,6 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
-STOP_TIMEOUT = 10.0  # seconds
 HOOK_TIMEOUT = 15.0  # further seconds for the running command and the hooks, after leadership was transferred
 POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
 MAX_PAYLOAD_BYTES = 64 << 20  # the largest command. It leaves room in a message of MAX_MESSAGE_BYTES

@@ -12,19 +12,16 @@ import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.client.waits import Causes, ProcessReport, WaitEvent
+from raftlog.client.waits import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT, Causes, ProcessReport, WaitEvent
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
-from raftlog.node.activity import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT
-from raftlog.node.node import STOP_TIMEOUT, Node
 from raftlog.operations.ask import connect, is_listening
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.log.data_directory import METADATA
@@ -32,10 +29,14 @@ from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, is_marked
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
-from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import STOP_TIMEOUT
 from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
+
+if TYPE_CHECKING:
+    from raftlog.node.node import Node
+    from raftlog.raft.consensus.raft import Raft
 
 logger = logging.getLogger("raftlog.node")
 
@@ -202,8 +203,9 @@ class HostProposer:
         """See ports.Proposer. Raises NodeUnavailable or RequestFailed."""
         use, timeout = object(), self.settings.proposal_timeout
         try:
-            if isinstance(service := self._service_for(use, timeout), RaftServer):
-                return service.check_space(space)
+            service: Any = self._service_for(use, timeout)
+            if service is not self._client:
+                return str(service.check_space(space))
             return str(self._client.request("check_space", {"space": space}, timeout, waits=True))
         finally:
             self._write_lock_is_over(use)
@@ -364,6 +366,8 @@ class HostProposer:
 
     def _become(self) -> Node | None:
         """Start the node, or return None if `raft run` took over the queue, the queue expired, or a fork is pending."""
+        from raftlog.node.node import Node  # most processes are only clients of `raft run`
+
         node = Node(self.settings)
         return node if node.start_or_wait(self._keep_waiting, self._refuse_several_voters) else None
 

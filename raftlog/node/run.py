@@ -21,7 +21,8 @@ from raftlog.exceptions import DirectoryInUse, TransportError
 from raftlog.node.allocator import use_few_heaps
 from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live
-from raftlog.node.node import HOOK_TIMEOUT, STOP_TIMEOUT, Node
+from raftlog.node.node import HOOK_TIMEOUT, Node
+from raftlog.node.optional_imports import preload_for_daphne
 from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
 from raftlog.node.worker.process import ProcessWorker
@@ -29,6 +30,7 @@ from raftlog.operations.ask import is_listening, made_certificates, make_own_cer
 from raftlog.raft.log.access import share_socket
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.raft.server.component import Request, requests_of
+from raftlog.raft.server.threads import STOP_TIMEOUT
 from raftlog.raft.transport.certificates import HOW_TO_MAKE, TlsFiles, is_current, read_expiry
 from raftlog.raft.transport.consumers import raft_application
 from raftlog.raft.transport.descriptors import raise_descriptor_limit
@@ -77,10 +79,11 @@ def _run(
 ) -> int:
     from raftlog.feed.follow import follow_changes
 
+    settings = node.settings
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
+    preload_for_daphne(uses_tls=settings.uses_tls)
     from raftlog.raft.transport.daphne import DaphneServer
 
-    settings = node.settings
     start_when_free(node, on_waiting)
     set_current_node(node)
     host, port = settings.bind

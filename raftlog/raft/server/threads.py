@@ -11,6 +11,8 @@ from typing import Final, TypeVar
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
 
+STOP_TIMEOUT: Final = 10.0  # seconds for the threads of a node to end
+
 logger = logging.getLogger("raftlog.runtime")
 
 # Called by a thread to describe what it is doing. While it is idle, the text starts with one of WAITING.

@@ -14,9 +14,7 @@ from typing import Any, Final
 
 from daphne.server import Server  # isort: skip  (first, because it installs the reactor)
 from daphne.http_protocol import HTTPFactory
-from OpenSSL import SSL
-from twisted.internet import defer, error, interfaces, reactor, ssl
-from twisted.protocols.tls import TLSMemoryBIOFactory
+from twisted.internet import defer, error, interfaces, reactor
 from zope.interface import implementer
 
 from raftlog.exceptions import AddressInUse, TransportError
@@ -116,7 +114,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         )
         factory: Any = _HttpFactory(self)
         if self._tls is not None:
-            factory = TLSMemoryBIOFactory(_tls_options(self._tls), False, factory)
+            factory = _with_tls(factory, self._tls)
         factory = PublicConnections(factory, self._refusals, self._max_upload_bytes)
         host, port = self._address
         try:
@@ -226,9 +224,13 @@ async def _wait_for_reader(connection: PublicConnection) -> None:
         connection.drop()
 
 
-def _tls_options(files: TlsFiles) -> Any:
-    """Build a context factory, because Twisted's `ssl:` endpoint strings cannot require client certificates."""
-    options = ssl.CertificateOptions()
+def _with_tls(factory: Any, files: TlsFiles) -> Any:
+    """Wrap a factory, because Twisted's `ssl:` endpoint strings cannot require client certificates."""
+    from OpenSSL import SSL
+    from twisted.internet import ssl
+    from twisted.protocols.tls import TLSMemoryBIOFactory
+
+    options: Any = ssl.CertificateOptions()
     context = options.getContext()
     try:
         context.use_certificate_chain_file(files.certificate)
@@ -239,7 +241,7 @@ def _tls_options(files: TlsFiles) -> Any:
     except SSL.Error as failure:
         names = ", ".join(filter(None, files))
         raise TransportError(f"these files cannot be used for TLS: {names}: {failure}. {HOW_TO_MAKE}") from failure
-    return options
+    return TLSMemoryBIOFactory(options, False, factory)
 
 
 @implementer(interfaces.IPushProducer)

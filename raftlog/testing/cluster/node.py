@@ -10,13 +10,14 @@ from typing import Any
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import Settings
 from raftlog.exceptions import ApplyStopped
-from raftlog.node.node import STOP_TIMEOUT, Node
+from raftlog.node.node import Node
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.log import Storage
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.ports import MaintenanceHooks, Outcome
 from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import STOP_TIMEOUT
 from raftlog.testing.cluster.network import MemoryNetwork
 
 

@@ -1,0 +1,43 @@
+"""Loads Twisted and autobahn without the parts that a node does not use, which saves it about 14 MB.
+
+Twisted loads pyOpenSSL and cryptography if they are installed. autobahn loads WAMP, a protocol that Daphne does not
+speak, with cryptography and several serializers.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from importlib import import_module
+from types import SimpleNamespace
+from typing import Any, Final
+
+_TLS_PACKAGES: Final = ("OpenSSL", "service_identity")
+_WAMP_SERIALIZERS: Final = ("cbor2", "msgpack", "ubjson", "ujson", "umsgpack")
+# What Daphne imports of the two. None of these modules installs a reactor.
+_MODULES: Final = (
+    "twisted.internet.asyncioreactor",
+    "twisted.internet.endpoints",
+    "twisted.web.http",
+    "autobahn.twisted.websocket",
+)
+
+
+def preload_for_daphne(*, uses_tls: bool) -> None:
+    """Call this before Daphne is imported, while no other thread imports. The project can still import anything later.
+
+    If another release of these libraries needs what is left out, Daphne's own imports load it.
+    """
+    modules: dict[str, Any] = sys.modules
+    # None makes an import fail, as if the package were not installed.
+    placeholders: dict[str, Any] = dict.fromkeys(_WAMP_SERIALIZERS if uses_tls else _WAMP_SERIALIZERS + _TLS_PACKAGES)
+    placeholders["autobahn.twisted.wamp"] = SimpleNamespace(ApplicationSession=None)
+    replaced = placeholders.keys() - modules.keys()
+    modules.update({name: placeholders[name] for name in replaced})
+    try:
+        with suppress(ImportError):
+            for name in _MODULES:
+                import_module(name)
+    finally:
+        for name in replaced:
+            del modules[name]
