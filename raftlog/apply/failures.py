@@ -74,6 +74,11 @@ def is_deadlock(error: Exception) -> bool:
     return getattr(error.__cause__, "sqlstate", None) == "40P01"
 
 
+def is_cancellation(error: Exception) -> bool:
+    """Whether PostgreSQL failed this transaction because its statement was cancelled."""
+    return getattr(error.__cause__, "sqlstate", None) == "57014"
+
+
 def is_damage(error: Exception) -> bool:
     """Whether the database's files are corrupt, in which case it must be rebuilt because retrying won't help."""
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error

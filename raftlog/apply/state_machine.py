@@ -28,7 +28,7 @@ from django.db.utils import Error as DjangoDatabaseError
 from raftlog.apply.batch import BatchEffects
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.dispatch import REBUILD_ADVICE, Dispatcher
-from raftlog.apply.failures import is_deadlock, is_infrastructure, is_refusal
+from raftlog.apply.failures import is_cancellation, is_deadlock, is_infrastructure, is_refusal
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.applied import OTHER_APPLIER_ADVICE, Applied, read_applied
 from raftlog.apply.metadata.changes import FeedWriter
@@ -248,7 +248,8 @@ class DatabaseStateMachine:
             self._stop_being_primary(database)
             raise
         except DjangoDatabaseError as error:
-            if is_deadlock(error):  # with an application's transaction, which can now continue
+            # A deadlock with an application's transaction, which can now continue. The unblocker ends some by a cancel.
+            if is_deadlock(error) or is_cancellation(error):
                 self._committing = None
                 raise RetryBatch(mode) from error
             if not isinstance(error, IntegrityError) and not is_refusal(error):

@@ -2,6 +2,7 @@
 
 import random
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
 import msgspec
@@ -13,10 +14,13 @@ from raftlog.apply.transactions.results import decode_apply_result
 from raftlog.apply.transactions.write_set import (
     DELETE,
     FORMAT,
+    HAS_STATEMENTS,
     INSERT,
     UPDATE,
     Origin,
     SequencePositions,
+    Statement,
+    StatementResult,
     WriteSet,
     encode_write_set,
 )
@@ -58,6 +62,17 @@ class Node:
 
     def apply(self, *entries):
         assert {outcome.status for outcome in apply_all(self.machine, self.batch(*entries))} == {APPLIED}
+
+    def repeat(self, *statements):
+        """Apply a schema entry whose statements change no definition."""
+        self.sequence += 1
+        result = StatementResult(self.other.info.server_version // 10_000, {}, [], [], [])
+        steps = [Statement(statement, [], result=result) for statement in statements]
+        body = encode_write_set(
+            WriteSet(FORMAT, self.machine.last_applied, HAS_STATEMENTS, [], steps, [], [], origin=ORIGIN)
+        )
+        [outcome] = apply_all(self.machine, [client_payload(TRANSACTION, SESSION, self.sequence, self.sequence, body)])
+        assert outcome.status == APPLIED
 
 
 @contextmanager
@@ -229,6 +244,24 @@ def test_a_batch_that_is_the_victim_of_a_deadlock_is_applied_again(monkeypatch, 
             node.apply(*([(UPDATE, PARENT, (key, f"n{key}", "0", key, f"n{key}", "7"))] for key in "132"))
             thread.join()
         assert other.execute("SELECT sum(rank) FROM parent").fetchone() == (21,)
+        assert "cannot apply" not in caplog.text
+
+
+def test_a_batch_gives_way_in_a_deadlock_with_a_reader(caplog):
+    """A migration locks its tables one by one, and a query with a join may lock them in the opposite order."""
+    with started(options="-c deadlock_timeout=10min") as node, postgresql.connect(connection.settings_dict) as reader:
+        node.apply(order(1))
+        reader.execute("SET deadlock_timeout = '5s'; BEGIN; SELECT FROM child")
+        is_blocking = "SELECT FROM pg_locks WHERE NOT granted AND %s = ANY(pg_blocking_pids(pid))"
+
+        def read():
+            wait_until(lambda: node.other.execute(is_blocking, [reader.info.backend_pid]).fetchall())
+            return reader.execute("SELECT count(*) FROM parent; COMMIT").fetchone()
+
+        with ThreadPoolExecutor(1) as pool:
+            counted = pool.submit(read)
+            node.repeat("LOCK TABLE parent", "LOCK TABLE child")
+            assert counted.result() == (1,)
         assert "cannot apply" not in caplog.text
 
 

@@ -67,7 +67,7 @@ class ApplyPort(TransactionPort):
         with transaction.internal():
             self.applier.leave_copied_transactions()
         self.applier.on_error = partial(retry_without_unfinished_indexes, connection)
-        transaction.unblocker = Unblocker(connection)
+        transaction.unblocker = Unblocker(connection, yields=True)
         transaction.unblocker.start()
 
     def leave(self) -> None:

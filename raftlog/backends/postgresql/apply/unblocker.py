@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import threading
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -21,6 +22,8 @@ logger = logging.getLogger("raftlog.apply")
 CHECK_INTERVAL: Final = 0.1  # seconds
 BLOCKING_TIMEOUT: Final = 3.0  # seconds for which a transaction may block
 RECONNECT_AFTER: Final = 1.0  # seconds
+MAX_YIELDS: Final = 3  # within YIELD_PERIOD, so that a stream of readers cannot keep an entry from being applied
+YIELD_PERIOD: Final = 60.0  # seconds
 _SQL: Final = load_sql(__name__)
 
 
@@ -37,9 +40,15 @@ class Unblocker(threading.Thread):
     """Ends the sessions that keep blocking one connection.
 
     It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
+
+    Args:
+        yields: Whether to cancel the connection's own statement if it is in a deadlock with a reader. PostgreSQL would
+            usually fail the reader, although only the state machine can try again unnoticed.
     """
 
-    def __init__(self, connection: psycopg.Connection[Any], *, exempts_readers: bool = True) -> None:
+    def __init__(
+        self, connection: psycopg.Connection[Any], *, exempts_readers: bool = True, yields: bool = False
+    ) -> None:
         super().__init__(name="raftlog-unblocker", daemon=True)
         self._pid = connection.pgconn.backend_pid
         self._parameters = parameters_of(connection)
@@ -49,6 +58,8 @@ class Unblocker(threading.Thread):
         self._open_transaction: object = None
         self.timeout = BLOCKING_TIMEOUT  # for the open transaction, and also assigned without a lock
         self._exempts_readers = exempts_readers
+        self._yields = yields
+        self._yielded_at: deque[float] = deque(maxlen=MAX_YIELDS)
 
     def on_begin(self, timeout: float = BLOCKING_TIMEOUT) -> None:
         self._open_transaction = object()
@@ -100,6 +111,8 @@ class Unblocker(threading.Thread):
                 overdue = [pid for pid, seconds in waited.items() if seconds >= self.timeout]
                 arguments = {"overdue": overdue, "waited": json.dumps(waited), "exempts_readers": self._exempts_readers}
                 blockers = connection.execute(_SQL["terminate_blockers"], arguments | {"pid": self._pid}).fetchall()
+            if blockers and self._yields:
+                self._yield_to_reader(connection, now)
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
             last_seen = self._open_transaction
             for pid, name, state, was_signalled in blockers:
@@ -112,3 +125,9 @@ class Unblocker(threading.Thread):
                         state,
                         extra=log_fields("apply_held_up", about=f"process {pid}", reason=state),
                     )
+
+    def _yield_to_reader(self, connection: psycopg.Connection[Any], now: float) -> None:
+        if len(self._yielded_at) == MAX_YIELDS and now < self._yielded_at[0] + YIELD_PERIOD:
+            return
+        if connection.execute(_SQL["cancel_if_deadlocked_with_reader"], {"pid": self._pid}).fetchone():
+            self._yielded_at.append(now)

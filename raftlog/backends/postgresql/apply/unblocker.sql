@@ -34,3 +34,13 @@ FROM pg_stat_activity a,
 WHERE a.pid = ANY(pg_blocking_pids(%(pid)s))
     -- This role may not see the type of another role's process.
     AND coalesce(a.backend_type, 'client backend') = 'client backend';
+
+-- name: cancel_if_deadlocked_with_reader
+-- Cancels the statement of `pid` if it waits for a session that has written nothing and that waits for `pid`.
+SELECT pg_cancel_backend(%(pid)s)
+WHERE EXISTS (
+    SELECT FROM pg_stat_activity a
+    WHERE a.pid = ANY(pg_blocking_pids(%(pid)s))
+        AND %(pid)s = ANY(pg_blocking_pids(a.pid))
+        AND a.backend_xid IS NULL
+);
