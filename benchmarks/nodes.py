@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Literal
 
 from benchmarks.processes import cpu_seconds
+from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import ProcessCluster
 
 SETTINGS = "benchmarks.site.settings"
@@ -30,11 +33,21 @@ def started(
         for node in cluster if checkout else ():
             node.environment["PYTHONPATH"] = f"{checkout}{os.pathsep}{node.environment['PYTHONPATH']}"
         cluster.start()
-        leader = cluster.wait_for_leader(TIMEOUT)
+        leader = leader_of(cluster) if checkout else cluster.wait_for_leader(TIMEOUT)
         if machine == "database":
             cluster[leader].manage("migrate", "--run-syncdb", "--verbosity=0")
-            cluster.wait_all_applied(TIMEOUT)
+            if not checkout:
+                cluster.wait_all_applied(TIMEOUT)
         yield cluster
+
+
+def leader_of(cluster: ProcessCluster) -> str:
+    """Wait for a leader. This asks through the cluster's own build, whose messages may differ from this one's."""
+    deadline = time.monotonic() + TIMEOUT
+    while time.monotonic() < deadline:
+        with suppress(RaftlogError):  # the command fails while there is no leader
+            return str(json.loads(cluster["a"].manage("raft", "status", "--json"))["leader_id"])
+    raise TimeoutError(f"the cluster has no leader after {TIMEOUT:g} s")
 
 
 def node_cpu(cluster: ProcessCluster) -> dict[str, float]:

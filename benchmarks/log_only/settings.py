@@ -1,8 +1,7 @@
 """Settings of nodes whose state machine has no database."""
 
 from benchmarks.site.settings import *  # noqa: F403
-from benchmarks.site.settings import INSTALLED_APPS
 from tests.torture.disk_faults import meet_faults
 
-INSTALLED_APPS = [*INSTALLED_APPS, "benchmarks.log_only"]
+INSTALLED_APPS = ["raftlog", "benchmarks.log_only"]
 meet_faults()  # only if benchmarks.slow_follower asks for it

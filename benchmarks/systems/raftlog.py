@@ -12,7 +12,7 @@ from typing import Literal
 import django
 
 from benchmarks.load import one_by_one, run_pipelined
-from benchmarks.nodes import TIMEOUT, started
+from benchmarks.nodes import leader_of, started
 from benchmarks.systems import Put
 from raftlog.raft.server.ports import Proposer
 
@@ -63,4 +63,4 @@ TARGETS = {"log": LogTarget, "database": OrmTarget}
 @contextmanager
 def start(machine: Literal["log", "database"], directory: Path, checkout: Path | None = None) -> Iterator[OnHost]:
     with started(directory, 3, machine, checkout) as cluster:
-        yield TARGETS[machine](cluster[cluster.wait_for_leader(TIMEOUT)].environment, checkout)
+        yield TARGETS[machine](cluster[leader_of(cluster)].environment, checkout)

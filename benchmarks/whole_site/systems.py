@@ -24,8 +24,6 @@ from benchmarks.output import tell
 from benchmarks.processes import Processes
 from benchmarks.turns import ROOT, checkout_of
 from benchmarks.whole_site.network import FAR, NEAR, Network
-from raftlog.conf import load_settings
-from raftlog.operations.ask import connect
 from raftlog.testing.processes import free_ports
 
 HOSTS: Final = "abc"
@@ -200,24 +198,23 @@ class Raftlog(WithPostgreSQL):
         return True
 
     def _make_leader(self) -> bool:
-        if (leader := self._leader()) and leader != "a":
+        if (leader := self._status()["leader_id"]) and leader != "a":
             self._raft("transfer", "a")
         return bool(leader)
 
     def _raft(self, *arguments: str) -> str:
         return self.processes.run([sys.executable, "-m", "django", "raft", *arguments], env=self.environment("a"))
 
-    def _leader(self) -> str:
-        return json.loads(self._raft("status", "--json", "--timeout", "10"))["leader_id"]
+    def _status(self) -> Any:
+        """Ask through the system's own build, whose messages may differ from this one's."""
+        return json.loads(self._raft("status", "--json", "--timeout", "10"))
 
     def trouble(self) -> str:
-        if self._leader() != "a":
+        status = self._status()
+        if status["leader_id"] != "a":
             return "the leader has changed"
-        return "" if "pg" not in self.words or self._primary() == "a" else "the primary has changed"
-
-    def _primary(self) -> str:
-        with closing(connect(load_settings(self.settings("a")["raftlog"]))) as client:
-            return str((client.request("status", timeout=10)["primary"] or {}).get("node_id", ""))
+        is_primary = "pg" not in self.words or (status["primary"] or {}).get("node_id") == "a"
+        return "" if is_primary else "the primary has changed"
 
     def settings(self, host: str) -> dict[str, Any]:
         raftlog = {
