@@ -116,6 +116,10 @@ class GroupPort:
     Called by the connection's thread. Methods raise Django's database errors.
     """
 
+    def savepoint(self) -> AbstractContextManager[None]:
+        """Like atomic(), around one call and its end_call(). Sets `needs_rollback` if it cannot roll back."""
+        raise NotImplementedError
+
     def end_call(self, position: int) -> None:
         """Check the deferred constraints as a commit would, and attribute the latest changes to this call."""
         raise NotImplementedError

@@ -141,8 +141,9 @@ class Group:
             return 0
         self._started.append(_Started(call, command))
         context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
+        end_call = partial(port.end_call, len(self._records))
         with self._watch(call, command, port):
-            ended = run_call(self._connection.alias, command, body, context, partial(port.end_call, len(self._records)))
+            ended = run_call(self._connection.alias, command, body, context, port.savepoint(), end_call)
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
         self._record(call, ended.status, ended.result, command.name)

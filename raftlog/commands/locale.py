@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
 
+from django.conf import settings
 from django.utils import timezone, translation
 
 from raftlog.commands.codec import Locale
@@ -20,13 +19,16 @@ def current_locale() -> Locale:
     return Locale(translation.get_language(), int(offset.total_seconds()))
 
 
-@contextmanager
-def activated(locale: Locale) -> Iterator[None]:
-    """Raises ZoneInfoNotFoundError if this host lacks the time zone."""
-    zone = locale.time_zone
-    is_active = locale.language == translation.get_language()  # activating a language loads its catalogs
-    with (
-        nullcontext() if is_active else translation.override(locale.language),
-        timezone.override(datetime.timezone(datetime.timedelta(seconds=zone)) if isinstance(zone, int) else zone),
-    ):
-        yield
+def activate(locale: Locale) -> None:
+    """Call this in a new contextvars.Context, so that nothing has to be restored.
+
+    Raises ZoneInfoNotFoundError if this host lacks the time zone.
+    """
+    if locale.language is None:
+        translation.deactivate_all()
+    elif locale.language != settings.LANGUAGE_CODE:  # activating a language loads its catalogs
+        translation.activate(locale.language)
+    if isinstance(zone := locale.time_zone, int):
+        timezone.activate(datetime.timezone(datetime.timedelta(seconds=zone)))
+    elif zone != settings.TIME_ZONE:
+        timezone.activate(zone)

@@ -9,7 +9,7 @@ import decimal
 import os
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -23,7 +23,7 @@ from raftlog.commands import codec, failures, idempotency
 from raftlog.commands.codec import CommandBody, Locale
 from raftlog.commands.context import CommandContext
 from raftlog.commands.hooks import Hook
-from raftlog.commands.locale import activated
+from raftlog.commands.locale import activate
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.values import Mismatch
@@ -74,17 +74,23 @@ def find_command(commands: Registry, encoded: bytes) -> tuple[CommandFunction, C
 
 
 def run_call(
-    alias: str, command: CommandFunction, body: CommandBody, context: CommandContext, check_changes: Callable[[], None]
+    alias: str,
+    command: CommandFunction,
+    body: CommandBody,
+    context: CommandContext,
+    savepoint: AbstractContextManager[None],
+    check_changes: Callable[[], None],
 ) -> Ended:
-    """Run a call inside atomic(). Raises only Interrupted.
+    """Run a call. Raises only Interrupted.
 
     Args:
+        savepoint: atomic(), or GroupPort.savepoint().
         check_changes: Called after the function has returned. It raises the error of a deferred constraint.
     """
     connection: Any = connections[alias]
     first_hook = len(connection.run_on_commit)
     try:
-        with transaction.atomic(using=alias):
+        with savepoint:
             with _own_blocks_only(connection):
                 result = _new_context().run(_call, alias, command, body, context)
             if connection.closed_in_transaction or connection.needs_rollback:
@@ -97,6 +103,7 @@ def run_call(
     except Interrupted:
         raise
     except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
+        del connection.run_on_commit[first_hook:]
         return failed(command, error)
     return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks])
 
@@ -147,7 +154,8 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
     recorded = idempotency.find(alias, keyed, context.log_time) if keyed is not None else None
     if recorded is not None and not recorded.has_expired:
         return recorded.result
-    with activated(body.locale), other_databases_read_only(alias):
+    activate(body.locale)
+    with other_databases_read_only(alias):
         try:
             arguments = command.arguments.receive(body.arguments)
         except Mismatch as mismatch:
@@ -170,5 +178,6 @@ def _call_function(command: CommandFunction, context: CommandContext, arguments:
 
 
 def _run_hook(hook: Callable[[], object], locale: Locale) -> None:
-    with activated(locale):
-        hook()
+    """hooks.run_hooks() calls this in a new context."""
+    activate(locale)
+    hook()

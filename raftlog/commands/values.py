@@ -91,6 +91,8 @@ class ValueType:
 
         Raises Mismatch if it has another form, and whatever a dataclass's `__post_init__()` raises.
         """
+        if self._is_exact_number(plain):
+            return plain
         try:
             value = self.restore(plain)
         except msgspec.ValidationError as error:
@@ -102,6 +104,8 @@ class ValueType:
 
     def check(self, value: Any) -> Any:
         """Return `value` as its receiver will get it. Raises CannotEncode unless that is the same value."""
+        if self._is_exact_number(value):
+            return value
         plain = codec.decode(codec.encode(value))
         try:
             arrived = self.restore(plain)
@@ -110,9 +114,15 @@ class ValueType:
         _compare(value, arrived)
         return arrived
 
+    def _is_exact_number(self, value: Any) -> bool:
+        """Most arguments and results are keys, for which the round trip would take longer than a query."""
+        return type(value) is int and self.type in (int, Any) and codec.MIN_INT <= value <= codec.MAX_INT
+
 
 def needs_annotation(value: Any, encoded: bytes) -> bool:
     """Return whether codec.decode() alone would not give `value` back."""
+    if value is None or type(value) is int:
+        return False
     try:
         _compare(value, codec.decode(encoded))
     except CannotEncode:

@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.utils import DatabaseError
 
 from raftlog.apply.introspection import is_inside_transaction
@@ -208,7 +208,8 @@ class Inline:
         self._last_index += 1
         context = CommandContext(command=command.name, term=TERM, log_time=self._log_time)
         with self._commits.paused():
-            ended = run_call(self.alias, command, body, context, connections[self.alias].check_constraints)
+            savepoint, check_changes = transaction.atomic(self.alias), connections[self.alias].check_constraints
+            ended = run_call(self.alias, command, body, context, savepoint, check_changes)
         if isinstance(ended.error, KeyboardInterrupt):
             raise ended.error
         hooks += ended.hooks

@@ -158,7 +158,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def begin_group(self, *, locks_tables: bool) -> SQLiteGroup:
         with self.wrap_database_errors:
-            return SQLiteGroup(self.local_transaction)
+            return SQLiteGroup(self)
 
     def holds_write_lock(self) -> bool:
         return self.connection is not None and self.local_transaction.cluster_lock.has_schema_lock

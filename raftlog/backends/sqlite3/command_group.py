@@ -2,21 +2,49 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from django.db import Error
+
 from raftlog.apply.port import GroupPort
 from raftlog.apply.transactions.write_set import CallGroup, EndOfCall
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.sql.statements import StatementKind
 
 
 class SQLiteGroup(GroupPort):
-    """GroupPort documents the methods."""
+    """GroupPort documents the methods. `wrapper` is the DatabaseWrapper."""
 
-    def __init__(self, transaction: Transaction) -> None:
+    def __init__(self, wrapper: Any) -> None:
+        self._wrapper = wrapper
+        transaction: Transaction = wrapper.local_transaction
         self._transaction = transaction
         transaction.runs_commands = True
         transaction.belongs_to_node = True  # a fork waits for the node to stop, and the node for this connection
         with transaction.lock:
             if not transaction.is_immediate:
                 transaction.begin(is_immediate=True)
+
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """atomic() would send two statements through all of Django's layers, which takes a tenth of a short call."""
+        self._run(StatementKind.SAVEPOINT)
+        try:
+            yield
+        except BaseException:
+            self._wrapper.needs_rollback = True
+            with suppress(Error):
+                self._run(StatementKind.ROLLBACK_TO)
+                self._run(StatementKind.RELEASE)
+                self._wrapper.needs_rollback = False
+            raise
+        self._run(StatementKind.RELEASE)
+
+    def _run(self, kind: StatementKind) -> None:
+        with self._wrapper.wrap_database_errors, self._transaction.lock:
+            self._transaction.savepoint(kind, "raftlog_call")
 
     def end_call(self, position: int) -> None:
         transaction = self._transaction

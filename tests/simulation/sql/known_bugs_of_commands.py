@@ -68,9 +68,9 @@ def _time_before_arrival() -> list[Patch]:
 @mutation("failed-call-keeps-rows", "a call has no savepoint of its own", workload="sql")
 def _failed_call_keeps_rows() -> list[Patch]:
     configure_django()
-    from raftlog.commands import runner
+    from raftlog.backends.sqlite3.command_group import SQLiteGroup
 
-    return [(runner, "transaction", SimpleNamespace(atomic=lambda using: nullcontext()))]
+    return [(SQLiteGroup, "savepoint", lambda self: nullcontext())]
 
 
 @mutation("failure-outlives-its-group", "a call keeps its exception although its group was rolled back", workload="sql")

@@ -133,9 +133,13 @@ class Capture:
 
     def note(self, what: Note) -> None:
         """Note a statement, or the end of a call, among the captured rows."""
+        self._cursor.execute(self.statement_to_note(what).encode())
+
+    def statement_to_note(self, what: Note) -> str:
+        """Like note(), but return the SQL, so that the caller can send it together with other statements."""
         self._last_note += 1
         self._notes[self._last_note] = what
-        self._cursor.execute(_report(self._last_note).encode())
+        return _report(self._last_note)
 
     def begin_statement(self) -> PendingStatement:
         """Call this directly before a schema statement. Without end_statement(), the transaction cannot commit."""

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Any, Final
+
+from django.db import Error
 
 from raftlog.apply.port import GroupPort
 from raftlog.apply.transactions.write_set import CallGroup, EndOfCall
@@ -17,6 +19,7 @@ from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 MAX_SAVEPOINTS: Final = 32
 BLOCKING_TIMEOUT: Final = 2.0  # seconds for which a transaction may block a command. It is below the default time limit
 
+_SAVEPOINT: Final = "raftlog_call"
 # At this level, a command cannot overwrite a change that it has not seen.
 _MODES: Final = "ISOLATION LEVEL REPEATABLE READ, READ WRITE"
 # Without this, the server would finish the statement of a worker that was stopped, and keep its locks until then.
@@ -36,6 +39,7 @@ class PostgreSQLGroup(GroupPort):
         # Whether _CHECK_DEFERRED leaves a constraint in another mode than a new transaction has. None until it is
         # needed.
         self._changes_modes: bool | None = None
+        self._calls = 0  # each has taken a savepoint that Django does not count
         with self._request():
             self._begin(locks_tables=locks_tables)
         self._current = self._transaction.current
@@ -59,14 +63,38 @@ class PostgreSQLGroup(GroupPort):
         if tables:
             transaction.execute_internally(_LOCK.format(tables))
 
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """end_call() releases the savepoint, in the round trip that it needs anyway."""
+        wrapper = self._wrapper
+        self._calls += 1
+        with self._request():
+            self._transaction.raise_if_dead()
+            self._current.session.run(f"SAVEPOINT {_SAVEPOINT}")
+        self._current.pending.add_savepoint(_SAVEPOINT)
+        try:
+            yield
+        except BaseException:
+            wrapper.needs_rollback = False
+            try:
+                wrapper.savepoint_rollback(_SAVEPOINT)
+                wrapper.savepoint_commit(_SAVEPOINT)
+            except Error:
+                wrapper.needs_rollback = True
+            raise
+
     def end_call(self, position: int) -> None:
         current = self._current
         self.raise_if_aborted()
         with self._request():
-            has_triggers = stored_code.may_have_deferred_triggers(current)
-            with stored_code.forbid_schema_changes(current) if has_triggers else nullcontext():
-                current.session.run(_CHECK_DEFERRED)
-            current.session.capture.note(EndOfCall(position))
+            statements = [current.session.capture.statement_to_note(EndOfCall(position)), f"RELEASE {_SAVEPOINT}"]
+            if stored_code.may_have_deferred_triggers(current):
+                with stored_code.forbid_schema_changes(current):
+                    current.session.run(_CHECK_DEFERRED)
+            else:
+                statements.insert(0, _CHECK_DEFERRED)
+            current.session.run("; ".join(statements))
+        current.pending.release(_SAVEPOINT)
 
     def raise_if_aborted(self) -> None:
         self._transaction.raise_if_dead()
@@ -74,7 +102,7 @@ class PostgreSQLGroup(GroupPort):
     def can_continue(self) -> bool:
         current = self._current
         effects = current.effects
-        if self._wrapper.savepoint_state >= MAX_SAVEPOINTS or self.has_changed_session():
+        if self._calls + self._wrapper.savepoint_state >= MAX_SAVEPOINTS or self.has_changed_session():
             return False
         if effects.has_local_settings or effects.has_advisory_lock or effects.ran_code or effects.prevents_prepare:
             return False
