@@ -10,7 +10,7 @@ from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.consensus.settings import RaftSettings
 
 STABILIZATION_PERIOD = 10  # election timeouts: see RaftSettings.stabilization_period
-COMMIT_DELAY = 0.01  # seconds: see RaftSettings.commit_delay and batch_delay
+COMMIT_DELAY = 0.05  # seconds: see RaftSettings.commit_delay and batch_delay
 
 
 def raft_settings(settings: Settings) -> RaftSettings:

@@ -113,9 +113,10 @@ def _reserve_until(state: ServerState, since: float, now: float) -> float:
 
 def renew_own_lease(state: ServerState, now: float) -> None:
     """Extend the lease of the leader's own host, about twice in each heartbeat interval."""
-    settings = state.settings
-    if now + settings.vote_hold * (1 - CLOCK_DRIFT) > state.lease_until + settings.heartbeat_interval / 2:
+    leadership = state.as_leader
+    if now >= min(leadership.renews_own_lease_at, state.lease_until):
         state.lease_until = _reserve_until(state, now, now)
+        leadership.renews_own_lease_at = now + state.settings.heartbeat_interval / 2
 
 
 def grant(state: ServerState, peer: str, progress: Progress, last_index: int, now: float) -> LeaseGrant | None:

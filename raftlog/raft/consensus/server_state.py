@@ -108,6 +108,8 @@ class Leadership:
     lease_is_over: bool = False
     # When to begin a new term for that reason, because the transfer has failed. Changes: timeout_now.py.
     reelection_at: float = inf
+    # When to extend the lease of the leader's own host. Changes: read_leases.renew_own_lease().
+    renews_own_lease_at: float = -inf
     # By follower and run_id. They outlast a follower's Progress, and its process. Changes: read_leases.py.
     granted_leases: dict[tuple[str, int], GrantedLease] = field(default_factory=dict)
 

@@ -92,6 +92,11 @@ class Claims:
         """Whether a caller waits for entries to be applied."""
         return any((each.index or each.since == inf) and each.waiting for each in self.open.values())
 
+    @property
+    def has_work(self) -> bool:
+        """Whether take_ready() may do something before `next_deadline`. It does not while callers only hold locks."""
+        return bool(self.open) and any(each.waiting or each.is_lost for each in self.open.values())
+
     def known_holder(self, now: float) -> str:
         """Describe the holder of the write lock, if the leader has named one recently."""
         return self._holder if now < self._holder_named_at + HOLDER_KNOWN_FOR else ""

@@ -45,10 +45,9 @@ class Coordinator:
         self._requests: dict[str, CoordinatorRequest] = {}  # each node's last one
         self._owed_response: set[str] = set()
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether respond() has nothing to do."""
-        return self.request_at == inf and not (self.claims.open or self._owed_response) and self.locks.is_idle
+    def has_work(self, now: float) -> bool:
+        """Whether respond() has something to do, apart from what is due at `lock_deadline`."""
+        return self.request_at <= now or bool(self._owed_response) or self.claims.has_work or self.locks.has_work
 
     @property
     def waits_for_apply(self) -> bool:

@@ -77,8 +77,9 @@ class LockTable:
         self._awaited_until = inf
 
     @property
-    def is_idle(self) -> bool:
-        return not (self._awaited or self.requests or self.held_back)
+    def has_work(self) -> bool:
+        """Whether a claim or a payload is waiting."""
+        return len(self.requests) > (self.holder is not None) or bool(self._awaited or self.held_back)
 
     @property
     def is_closed(self) -> bool:

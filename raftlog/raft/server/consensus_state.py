@@ -292,7 +292,7 @@ class ConsensusState(LogWriter):
         if ready.is_new_leadership:
             self._leadership_changed(now)
             wake = self.peers
-        if not coordinator.is_idle:
+        if coordinator.has_work(now):
             answers += self._coordinate(now)
         if coordinator.reads.waiting_for_apply:
             answers += coordinator.reads.applied()
@@ -390,7 +390,10 @@ class ConsensusState(LogWriter):
         self.watch_disk(now)
         self.raft.tick(now)
         ended = self.proposals.expire(now) + self.coordinator.expire(now)
-        return self.process_ready(now, wake=self.peers) + ended
+        deferred = self.process_ready(now, wake=self.peers) + ended
+        if self.coordinator.lock_deadline <= now:
+            deferred += self._coordinate(now) + self.process_ready(now)
+        return deferred
 
     # The commands thread
 

@@ -151,6 +151,7 @@ class PublicConnection(ProtocolWrapper):
         self._reads = reads
         self._has_grant = False  # whether its next read need not wait
         self._is_paused = False  # whether the protocol wants no data at present
+        self._is_member = False
         self._users = 0
 
     @property
@@ -176,6 +177,7 @@ class PublicConnection(ProtocolWrapper):
             self._leave()
             self.public.members_hosts.add(self.host)
             del self._socket.doRead, self._socket.bufferSize
+            self._is_member = True
 
     def refuse(self, reason: str) -> None:
         """Log the reason, and drop the connection."""
@@ -223,6 +225,15 @@ class PublicConnection(ProtocolWrapper):
         super().dataReceived(data)  # type: ignore[no-untyped-call]
         if self.on_read is not None:
             self.on_read(len(data))
+
+    def write(self, data: bytes) -> None:
+        """Twisted would first ask whether the socket is writable, which takes another iteration of the event loop."""
+        socket = self._socket
+        if self._is_member and socket.connected and not (socket.dataBuffer or socket._tempDataBuffer):
+            sent = socket.writeSomeData(data)
+            if isinstance(sent, int):  # otherwise the reactor meets the same error, and handles it
+                data = data[sent:]
+        socket.write(data)
 
     def pauseProducing(self) -> None:
         self._is_paused = True

@@ -74,7 +74,7 @@ def test_a_claim_that_is_still_reported_after_its_entry_is_not_a_new_one():
     table.appended([payload(MINE)])
     report(table, "b", claim(MINE))
     report(table, "b", claim(MINE, granted_at=7))
-    assert table.is_idle
+    assert not table.requests
 
 
 def test_a_lock_ends_when_its_node_leaves_it_out_is_silent_or_stays_disconnected():
@@ -82,7 +82,7 @@ def test_a_lock_ends_when_its_node_leaves_it_out_is_silent_or_stays_disconnected
     report(table, "c")
     assert table.holder
     report(table, "b")
-    assert table.is_idle
+    assert not table.requests
     for disconnects, lasts in ((False, LEASE), (True, RECONNECT_WITHIN)):
         table = held()
         if disconnects:
@@ -91,7 +91,7 @@ def test_a_lock_ends_when_its_node_leaves_it_out_is_silent_or_stays_disconnected
         table.expire(lasts - 0.01)
         assert table.holder
         table.expire(lasts)
-        assert table.is_idle
+        assert not table.requests
 
 
 def test_a_waiting_claim_ends_with_its_reports_or_its_node():
@@ -100,14 +100,14 @@ def test_a_waiting_claim_ends_with_its_reports_or_its_node():
     report(table, "d", claim(OTHERS, 2), now=1.0)
     table.node_lost("d", 1.0)
     table.expire(LEASE)
-    assert table.is_idle
+    assert not table.requests
 
 
 def test_a_lapsed_lock_resumes_only_if_nobody_has_held_it_or_written_since():
     table, again = held(), claim(MINE, granted_at=7)
     table.expire(LEASE)
     report(table, "b", again, is_intact=False)
-    assert table.is_idle
+    assert not table.requests
     report(table, "b", again)
     assert holder_of(table) == again.key
     table.expire(LEASE)
@@ -115,7 +115,7 @@ def test_a_lapsed_lock_resumes_only_if_nobody_has_held_it_or_written_since():
     table.grant(7, 0.0)
     report(table, "c")
     report(table, "b", again)
-    assert table.is_idle
+    assert not table.requests
 
 
 @pytest.mark.parametrize("silent", [False, True])
