@@ -315,6 +315,8 @@ class Raft(ServerState):
         # The last release of a lease, from any follower, may make TimeoutNow due.
         if ready.appended or leadership.read_round != read_round or leadership.transfer_to:
             ready.peers = list(self.progress)
+        elif readers := {reply.recipient for reply in replies if type(reply) is messages.ReadIndexResponse}:
+            ready.peers = sorted(readers.union(ready.peers) & self.progress.keys())  # a read may wait for an entry
         return ready
 
     def take_replies(self) -> list[messages.RaftMessage]:

@@ -447,6 +447,18 @@ def test_a_busy_follower_gets_the_entries_of_the_meantime_in_one_message():
     assert on_the_wire(cluster) == [("b", 2)]
 
 
+def test_a_read_on_a_spare_follower_does_not_wait_for_the_delay():
+    cluster = batching()
+    cluster.propose("a", "one")
+    cluster.settle()
+    follower = cluster.rafts["c"]
+    assert follower.log.last_index < cluster.leader.commit_index
+    cluster.do("c", lambda raft: raft.request_read(1, cluster.now))
+    cluster.leader.step(cluster.wire.pop(), cluster.now)
+    assert list(cluster.leader.take_ready(cluster.now).peers) == ["c"]
+    assert cluster.leader.next_deadline("c") <= cluster.now
+
+
 def test_a_spare_follower_takes_the_place_of_a_lost_one_after_one_delay():
     cluster = batching()
     cluster.crash("b")
