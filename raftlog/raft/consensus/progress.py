@@ -58,6 +58,8 @@ class Delays:
     withheld_until: float = -inf
     withheld_because: str = ""
     backoff: float = 0.0
+    # Whether the average has been too high in that period, so that a stricter limit applies.
+    is_slow_on_average: bool = False
 
 
 @dataclass(slots=True, eq=False)

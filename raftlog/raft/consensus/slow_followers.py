@@ -10,7 +10,8 @@ Both limits grow with the round trip to a majority. That rises when all hosts ar
 make each query ask the leader.
 
 The leader keeps measuring while it withholds a lease, so no commit has to wait to show that the follower is still slow.
-The lease returns only after a whole back-off period within stricter limits, so a follower near a limit does not flap.
+The lease returns only after a whole back-off period within the limits. A follower whose average has been too high must
+then keep to half of that limit, so that it does not flap.
 None of this affects safety. A new leader knows nothing of its predecessor's measurements.
 """
 
@@ -78,7 +79,8 @@ def on_acknowledged(state: ServerState, peer: str, progress: Progress, now: floa
     round_trip = _majority_round_trip(state)
     stall_limit = MIN_STALL + STALL_ROUND_TRIPS * round_trip
     average_limit = MAX_AVERAGE_DELAY + round_trip
-    if is_withheld(progress, now):
+    delays.is_slow_on_average &= is_withheld(progress, now)
+    if delays.is_slow_on_average:
         average_limit /= 2
     delays.average += AVERAGE_GAIN * (min(delay, stall_limit) - delays.average)
 
@@ -91,6 +93,7 @@ def on_acknowledged(state: ServerState, peer: str, progress: Progress, now: floa
     # The average changes only with commits. If those are rare, it may describe a fault that has long been fixed.
     if delay > average_limit and delays.average > average_limit:
         reason = f"it acknowledges entries {1000 * delays.average:.0f} ms after the majority on average"
+        delays.is_slow_on_average = True
         _withhold(state, peer, progress, reason, now)
 
 

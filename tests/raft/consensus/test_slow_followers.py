@@ -126,6 +126,16 @@ def test_a_follower_that_is_always_a_little_slow_loses_its_lease_until_it_has_re
     assert cluster.holders == "abc"
 
 
+def test_a_follower_that_has_only_stalled_needs_no_better_average_than_a_holder():
+    cluster = DelayedCluster(c=0.005)
+    for _ in range(2):
+        cluster.freeze_c(0.7)
+        cluster.write(1.0)
+    assert cluster.holders == "ab"
+    cluster.write(BACKOFF + 2, pause=0.011)
+    assert cluster.holders == "abc"
+
+
 def test_the_backoff_doubles_after_a_relapse_and_is_reset_after_a_long_recovery():
     cluster = DelayedCluster()
     for recovery in (BACKOFF + 2, 7 * BACKOFF, 0):
