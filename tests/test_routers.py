@@ -6,13 +6,14 @@ from pathlib import Path
 
 import pytest
 from django.contrib.auth.models import Group, User
+from django.core.cache.backends.db import DatabaseCache
 from django.db import models
 from django.test import override_settings
 from django.test.utils import isolate_apps
 
 from raftlog import checks
 from raftlog.models import ReplicatedModel
-from raftlog.routers import ReplicatedRouter, is_replicated
+from raftlog.routers import ReplicatedRouter
 from tests.startup import STARTUP
 
 ROOT = Path(__file__).parents[1]
@@ -66,7 +67,7 @@ def test_marked_models_and_their_join_tables_are_routed():
 
     router = ReplicatedRouter()
     for model in (Marked, Marked.friends.through):
-        assert is_replicated(model)
+        assert router.is_replicated(model)
         assert (router.db_for_read(model), router.db_for_write(model)) == ("other", "other")
     assert router.db_for_read(User) is None
     assert router.allow_relation(Marked(), Marked()) is True
@@ -89,6 +90,20 @@ def test_migrations_go_where_their_models_are(arguments, in_other, in_default):
     router = ReplicatedRouter()
     assert router.allow_migrate("other", *arguments) is in_other
     assert router.allow_migrate("default", *arguments) is in_default
+
+
+@override_settings(RAFTLOG={"DATABASE": "other"})
+def test_a_subclass_routes_whole_apps():
+    class Router(ReplicatedRouter):
+        app_labels = {"auth", "django_cache"}
+
+    router, cache_entry = Router(), DatabaseCache("cache", {}).cache_model_class
+    for model in (User, User.groups.through, cache_entry):
+        assert router.db_for_write(model) == "other"
+        assert ReplicatedRouter().db_for_write(model) is None
+    for arguments in (("auth", "user"), ("auth", "deleted_since"), ("auth",), ("django_cache", "cacheentry")):
+        assert [router.allow_migrate(alias, *arguments) for alias in ("other", "default")] == [True, False]
+    assert router.allow_migrate("other", "contenttypes", "contenttype") is False
 
 
 @override_settings(RAFTLOG={"DATABASE": "other"})
