@@ -9,8 +9,9 @@ With --once, one of many containers runs a deployment step, while the others wai
 
   manage.py raft lock deploy --once "$RELEASE" -- python manage.py migrate
 
-If the lock tables are missing, they are created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl
-must be more than twice as long as the longest single migration.
+If the replicated alias is not `default`, give `migrate` its --database. If the lock tables are missing, they are
+created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl must be more than twice as long as the
+longest single migration.
 
 examples:
   manage.py raft lock nightly --wait 0 -- python manage.py report     skip it if another host is running it
@@ -34,6 +35,7 @@ from django.core.management import call_command
 from django.core.management.base import CommandError, CommandParser
 from django.db import Error as DatabaseError
 
+from raftlog.conf import load_settings
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks.exceptions import LockNotAcquired
 from raftlog.exceptions import NotMigrated, RaftlogError
@@ -109,6 +111,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 def prepare(say: Callable[[str], None]) -> None:
     """Create the lock tables if they are missing. If several hosts try at once, one of them succeeds."""
+    alias = load_settings().database
     deadline = clock.monotonic() + PREPARE_TIMEOUT
     while True:
         try:
@@ -117,7 +120,7 @@ def prepare(say: Callable[[str], None]) -> None:
             missing: Exception = error
         try:
             say("creating the lock tables")
-            call_command("migrate", "raftlog_locks", verbosity=0, interactive=False, skip_checks=True)
+            call_command("migrate", "raftlog_locks", database=alias, verbosity=0, interactive=False, skip_checks=True)
         except DatabaseError as error:  # another host was faster, or there is no leader yet
             missing = error
         if clock.monotonic() >= deadline:
