@@ -57,7 +57,7 @@ nav:
       - Overview and recipes: howto/contrib.md
       - Locks: howto/locks.md
       - Leader election: howto/leader.md
-      - Sequences: howto/sequences.md
+      - Gapless numbers: howto/sequences.md
   - Reference:
       - Python API: reference/api.md
       - Settings: reference/settings.md

@@ -5,7 +5,6 @@ INSTALLED_APPS = [
     "django.contrib.contenttypes",
     "django.contrib.auth",
     "raftlog",
-    "raftlog.contrib.sequences",
     "raftlog.contrib.locks",
     "demo_site.bank",
     "tests.apply.warehouse",

@@ -19,12 +19,12 @@ from typing import assert_type
 import pytest
 
 import raftlog
-from raftlog.contrib import leader, sequences
+from raftlog.contrib import leader
 
 
 @raftlog.command(takes_context=True)
 def buy(context: raftlog.CommandContext, item_id: int, *, quantity: int = 1) -> str:
-    return f"{sequences.next_number('order')} at {context.now}"
+    return f"{item_id} at {context.now}"
 
 
 @raftlog.command(raises=[KeyError])
@@ -79,7 +79,7 @@ def test_mypy_reports_the_mistakes_in_a_project_and_nothing_else(tmp_path):
 
 
 def test_every_name_can_be_imported_before_django_is_set_up():
-    code = "from raftlog import *; from raftlog.contrib.locks import *; from raftlog.contrib.sequences import *"
+    code = "from raftlog import *; from raftlog.contrib.locks import *"
     environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}
     ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=False)
     assert ended.returncode == 0, ended.stderr.decode()

@@ -22,16 +22,16 @@ from django.core.management import call_command
 from django.db import connections
 from django.db.models import F
 from raftlog import command
-from raftlog.contrib.sequences.models import Sequence
+from sequences.models import Sequence
 
 @command
 def add(*, count: int) -> int:
-    views, _ = Sequence.objects.get_or_create(key="views")
-    Sequence.objects.filter(key="views").update(last=F("last") + count)
+    views, _ = Sequence.objects.get_or_create(name="views", defaults={"last": 0})
+    Sequence.objects.filter(name="views").update(last=F("last") + count)
     return views.last + count
 
 def views():
-    return Sequence.objects.get(key="views").last
+    return Sequence.objects.get(name="views").last
 
 call_command("migrate", verbosity=0)
 """
@@ -41,7 +41,7 @@ call_command("migrate", verbosity=0)
 def migrated(tmp_path_factory):
     """The directory of a project whose tables are made, which is slow."""
     directory = tmp_path_factory.mktemp("project")
-    done = run_alone(directory, BEGIN, apps=["raftlog.contrib.sequences"])
+    done = run_alone(directory, BEGIN, apps=["sequences"])
     assert done.returncode == 0, done.stderr
     return directory
 
@@ -78,8 +78,8 @@ is_over, made = threading.Event(), []
 def write():
     while not is_over.is_set():
         with transaction.atomic():
-            Sequence.objects.create(key=f"parent {len(made)}", last=1)
-            Sequence.objects.filter(key=f"parent {len(made)}").update(last=2)
+            Sequence.objects.create(name=f"parent {len(made)}", last=1)
+            Sequence.objects.filter(name=f"parent {len(made)}").update(last=2)
         made.append(1)
 
 writer = threading.Thread(target=write, daemon=True)
@@ -89,7 +89,7 @@ for number in range(3):
     child = os.fork()
     if child == 0:
         signal.alarm(20)  # one that hangs does not stay behind
-        Sequence.objects.create(key=f"child {number}", last=1)
+        Sequence.objects.create(name=f"child {number}", last=1)
         os._exit(0)
     assert os.waitpid(child, 0)[1] == 0, "the child could not write"
 is_over.set()
@@ -103,7 +103,7 @@ from django.db import transaction
 add.propose(count=1)
 answers = []
 with transaction.atomic():
-    Sequence.objects.create(key="mine", last=1)
+    Sequence.objects.create(name="mine", last=1)
     other = threading.Thread(target=lambda: answers.append(add.propose(count=1)))
     other.start()
     time.sleep(0.3)  # it waits for this transaction, and the fork would wait for it
@@ -112,7 +112,7 @@ with transaction.atomic():
         os._exit(0)
     os.waitpid(child, 0)
 other.join()
-print("both written", answers, Sequence.objects.get(key="mine").last)
+print("both written", answers, Sequence.objects.get(name="mine").last)
 """
 
 OUTLIVES_ITS_PARENT = """
@@ -141,11 +141,11 @@ at_fork = []
 os.register_at_fork(before=lambda: at_fork and at_fork.pop()())  # the first that is registered is called last
 django.setup()
 from raftlog import command
-from raftlog.contrib.sequences.models import Sequence
+from sequences.models import Sequence
 
 @command
 def add(*, key: str) -> None:
-    Sequence.objects.create(key=key, last=1)
+    Sequence.objects.create(name=key, last=1)
 
 loads = threading.Event()
 
@@ -191,7 +191,7 @@ print("rows:", Sequence.objects.count())
 def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in_the_last_moment):
     shutil.copytree(migrated, tmp_path, dirs_exist_ok=True)
     script = f"IN_THE_LAST_MOMENT = {in_the_last_moment}\n{BESIDE_A_FIRST_WRITE}"
-    done = run_alone(tmp_path, script, apps=["raftlog.contrib.sequences"])
+    done = run_alone(tmp_path, script, apps=["sequences"])
     assert done.stdout.strip() == "rows: 2", done.stderr
 
 
@@ -216,5 +216,5 @@ def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in
 def test_a_fork_loses_nothing(migrated, tmp_path, script, says):
     shutil.copytree(migrated, tmp_path, dirs_exist_ok=True)
     # run_alone() waits for the children, too, because they keep its pipes open.
-    done = run_alone(tmp_path, BEGIN + script, apps=["raftlog.contrib.sequences"])
+    done = run_alone(tmp_path, BEGIN + script, apps=["sequences"])
     assert done.stdout.strip() == says, done.stderr

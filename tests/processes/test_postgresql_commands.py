@@ -121,7 +121,7 @@ def test_a_lock_excludes_other_hosts(hosts):
 
 def test_commands_and_transactions_share_a_gapless_sequence(hosts):
     for host in hosts:
-        in_transaction = f"({BEGIN}, sequences.next_number('invoice'), {COMMIT})[1]"
+        in_transaction = f"({BEGIN}, get_next_value('invoice'), {COMMIT})[1]"
         host.application.send(f"[{in_transaction if host is hosts[1] else 'number.propose()'} for _ in range(5)]")
     allocated = [host.application.answer() for host in hosts]
     assert sorted(number for numbers in allocated for number in numbers) == list(range(1, 16)), allocated

@@ -21,17 +21,16 @@ pytestmark = pytest.mark.long("release")
 
 NAME = f"raftlog-{raftlog.__version__}"
 SETTINGS = """
-INSTALLED_APPS += ["raftlog", "raftlog.contrib.sequences"]
+INSTALLED_APPS += ["raftlog", "raftlog.contrib.locks"]
 MIDDLEWARE = ["raftlog.middleware.ServiceUnavailableMiddleware", *MIDDLEWARE]
 DATABASES = {"default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": BASE_DIR / "db.sqlite3"}}
 """
 USE = """
 from django.contrib.auth.models import User
-from django.db import transaction
 from django.test import Client
-from raftlog.contrib.sequences import next_number
-with transaction.atomic():
-    print("number", next_number("invoice"))
+from raftlog import lock
+with lock("invoice") as lease:
+    print("token", lease.token)
 User.objects.create_superuser("admin", "admin@example.com", "admin")
 client = Client(SERVER_NAME="localhost")
 client.login(username="admin", password="admin")
@@ -132,7 +131,7 @@ def test_a_new_project_works_without_a_node(python, tmp_path):
     run(*manage, "migrate", "--verbosity=0", cwd=tmp_path)
     run(*manage, "check", "--fail-level=ERROR", cwd=tmp_path)
     printed = run(*manage, "shell", "-v", "0", "-c", USE, cwd=tmp_path)
-    assert "number 1" in printed
+    assert "token 1" in printed
     assert "page 200 True" in printed
     assert "raft run" in run(*manage, "raft", "run", "--help", cwd=tmp_path)
 

@@ -19,7 +19,7 @@ FILES = re.compile(r"<!-- file: (\S+) -->\n```python\n(.*?)```", re.DOTALL)
 SETTINGS = """
 SECRET_KEY = "tests of a project"
 INSTALLED_APPS = ["django.contrib.contenttypes", "raftlog", "shop"]
-INSTALLED_APPS += ["raftlog.contrib.locks", "raftlog.contrib.sequences"]
+INSTALLED_APPS += ["raftlog.contrib.locks", "sequences"]
 DATABASES = {"default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": "project.sqlite3"}}
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 USE_TZ = True
@@ -29,12 +29,13 @@ USE_TZ = True
 CONTRIB_APPS = """
 import pytest
 from django.db import transaction
-from raftlog.contrib import locks, sequences
+from raftlog.contrib import locks
+from sequences import get_next_value
 
 
 def use(number):
     with transaction.atomic():
-        assert sequences.next_number("invoice") == number
+        assert get_next_value("invoice") == number
     with locks.lock("till", ttl=30) as lease:
         return lease.token
 

@@ -134,7 +134,7 @@ def _apply_first_entry(alias: str, configuration: Configuration, log_time: int) 
 
 
 def _own_apps() -> list[AppConfig]:
-    """Return the installed apps whose tables are of no use without a cluster. The gapless sequences are data."""
+    """Return the installed apps whose tables are of no use without a cluster."""
     return [app for app in apps.get_app_configs() if app.name in ("raftlog", "raftlog.contrib.locks")]
 
 

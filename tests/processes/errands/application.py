@@ -32,10 +32,9 @@ def at_once(*calls):
 
 if __name__ == "__main__":
     django.setup()
-    from raftlog.contrib import sequences
     from tests.processes.errands import commands
 
-    names = {**vars(commands), "raftlog": raftlog, "sequences": sequences, "propose_twice": propose_twice}
+    names = {**vars(commands), "raftlog": raftlog, "propose_twice": propose_twice}
     names |= {"atomic": transaction.atomic(), "at_once": at_once}
     for line in sys.stdin:
         if not connection.in_atomic_block:

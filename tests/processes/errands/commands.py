@@ -7,10 +7,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from django.db import connection, transaction
+from sequences import get_next_value
 
 from raftlog import command
 from raftlog.conf import load_settings
-from raftlog.contrib import sequences
 
 
 class Declined(Exception):
@@ -143,4 +143,4 @@ def run_sql(*, sql: str) -> list | None:
 
 @command
 def number() -> int:
-    return sequences.next_number("invoice")
+    return get_next_value("invoice")

@@ -1,1 +1,0 @@
-"""An app that issues invoices with numbers without gaps, for test_sequences_processes.py."""
