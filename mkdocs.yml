@@ -38,6 +38,7 @@ nav:
       - Transactions: howto/transactions.md
       - Large tables: howto/large-tables.md
       - Commands: howto/commands.md
+      - Mail and webhooks: howto/effects.md
       - Idempotency: howto/exactly-once.md
       - Reads: howto/reads.md
       - Change feed: howto/changes.md

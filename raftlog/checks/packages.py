@@ -6,15 +6,23 @@ docs/reference/packages.md lists them, together with those that need no check.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
-from django.db import connections
+from django.db import connections, router
+from django.utils.module_loading import import_string
 
 from raftlog.backends import ENGINES
-from raftlog.checks import check, error
+from raftlog.checks import check, error, warning
 from raftlog.conf import Settings
+
+# Models that are only useful if they commit with the caller's rows, and what can happen otherwise.
+_TRANSACTIONAL_MODELS: Final = {
+    "django_tasks_database.DBTaskResult": "a task can be lost, or run although its transaction was rolled back",
+    "sequences.Sequence": "a number can be skipped or issued twice",
+}
 
 
 @check(raftlog_engine=True)
@@ -54,3 +62,39 @@ def check_view_migrations(settings: Settings) -> Iterator[CheckMessage]:
         message = f"django-db-views would skip the views in these migrations: {', '.join(skipped)}."
         hint = f"Replace {stock!r} with {engine!r} in them, and in the keys of any view_definition."
         yield error("E023", message, hint)
+
+
+@check(raftlog_engine=True)
+def check_routed_packages(settings: Settings) -> Iterator[CheckMessage]:
+    """W019: tasks or gapless numbers are stored outside the replicated database."""
+    for label, effect in _TRANSACTIONAL_MODELS.items():
+        try:
+            model = apps.get_model(label)
+        except LookupError:
+            continue
+        if (alias := router.db_for_write(model)) != settings.database:
+            message = (
+                f"{label} is in DATABASES[{alias!r}], so it does not commit with the rows of "
+                f"DATABASES[{settings.database!r}]. A command cannot write to it, and in a transaction {effect}."
+            )
+            hint = (
+                f"Add {model._meta.app_label!r} to `app_labels` in a subclass of raftlog.routers.ReplicatedRouter, or "
+                f"silence raftlog.W019 if you use it only with the models of DATABASES[{alias!r}]."
+            )
+            yield warning("W019", message, hint)
+
+
+@check(raftlog_engine=True)
+def check_task_backends(settings: Settings) -> Iterator[CheckMessage]:
+    """W020: the database backend of earlier releases of django-tasks inserts a task only after the commit."""
+    for name, options in getattr(django_settings, "TASKS", {}).items():
+        path = options.get("BACKEND", "")
+        if not path.startswith("django_tasks.backends.database."):
+            continue
+        try:
+            backend = import_string(path)(name, options)
+        except ImportError:  # the package reports that
+            continue
+        if getattr(backend, "enqueue_on_commit", False):
+            message = f"TASKS[{name!r}] stores a task only after the commit, so it is lost if the host fails then."
+            yield warning("W020", message, f"Set TASKS[{name!r}]['ENQUEUE_ON_COMMIT'] to False.")

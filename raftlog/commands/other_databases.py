@@ -48,6 +48,7 @@ def _refuse_write(
     if not (isinstance(sql, str) and _READS.match(sql)):
         raise NotSupportedError(
             f"a command can only write to the replicated database {replicated!r}, because it may be run again, but "
-            f"this one writes to {context['connection'].alias!r}. Do that in transaction.on_commit()"
+            f"this one writes to {context['connection'].alias!r}. Route that model to {replicated!r}, or write in "
+            "transaction.on_commit(), which is lost if the leader fails"
         )
     return execute(sql, params, many, context)

@@ -1,0 +1,49 @@
+"""System checks find tasks and gapless numbers that would not commit with the replicated rows."""
+
+import sys
+
+import pytest
+
+from raftlog import checks
+from raftlog.checks import packages
+from tests.lone_process import run_alone
+
+BESIDE_DEFAULT = """
+DATABASES["replicated"] = DATABASES["default"]
+DATABASES["default"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+DATABASE_ROUTERS = ["raftlog.routers.ReplicatedRouter"]
+RAFTLOG["DATABASE"] = "replicated"
+"""
+PROGRAM = """
+import django
+django.setup()
+from raftlog.checks.packages import check_routed_packages
+from raftlog.routers import ReplicatedRouter
+for ReplicatedRouter.app_labels in ([], ["sequences"], ["sequences", "django_tasks_database"]):
+    print([(message.id, message.hint.split()[1]) for message in check_routed_packages()])
+"""
+
+
+def test_tasks_and_sequences_outside_the_replicated_database_give_a_warning(tmp_path):
+    done = run_alone(tmp_path, PROGRAM, apps=["django_tasks_db", "sequences"], settings=BESIDE_DEFAULT)
+    tasks, sequences = ("raftlog.W019", "'django_tasks_database'"), ("raftlog.W019", "'sequences'")
+    assert done.stdout.splitlines() == [str([tasks, sequences]), str([tasks]), "[]"], done.stderr
+
+
+class EarlierBackend:
+    """As in django-tasks 0.9, which cannot be installed beside the current release."""
+
+    def __init__(self, alias, params):
+        self.enqueue_on_commit = bool(params.get("ENQUEUE_ON_COMMIT", True))
+
+
+@pytest.mark.parametrize(("options", "expected"), [({}, ["raftlog.W020"]), ({"ENQUEUE_ON_COMMIT": False}, [])])
+def test_a_task_backend_that_waits_for_the_commit_gives_a_warning(settings, monkeypatch, options, expected):
+    monkeypatch.setattr(packages, "import_string", lambda path: EarlierBackend)
+    monkeypatch.setattr(checks, "_has_raftlog_engine", lambda alias: True)
+    monkeypatch.setattr(sys, "argv", ["manage.py", "check"])
+    settings.TASKS = {
+        "default": {"BACKEND": "django_tasks.backends.database.DatabaseBackend", **options},
+        "current": {"BACKEND": "django_tasks_db.DatabaseBackend"},
+    }
+    assert [message.id for message in packages.check_task_backends()] == expected
