@@ -26,13 +26,15 @@ rows_changed = Signal()
 
 That thread runs in the node's process and in any process that has called `raftlog.follow_changes()`. The sender is the
 model, or None if the table has none. Arguments: `table`, `model`, `operation`, `keys` (a list of primary keys),
-`columns`, `index`, `command` and `from_here`, as in `raftlog.Change` and `raftlog.ChangedRow`.
+`columns`, `index`, `command` and `from_here`, as in `raftlog.Change` and `raftlog.ChangedRow`. If the rows are not
+listed, `keys` is empty, and `changes_reset` follows for the model.
 """
 
 changes_reset = Signal()
-"""Sent by the thread that follows the change feed when it has missed changes. Rebuild anything derived from them.
+"""Sent by the thread that follows the change feed when it cannot name the changed rows. Rebuild what depends on them.
 
-The sender is None. Argument: `index`, after which the feed continues.
+The sender is a model if too many of its rows changed to be listed, or if its table was altered. It is None if changes
+were missed, so that any row of any model may have changed. Argument: `index`, after which the feed continues.
 """
 
 

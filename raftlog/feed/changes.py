@@ -80,8 +80,8 @@ class Change:
             the changes of another call in the same entry follow.
         rows: The changed rows of the requested tables, in the order in which they changed.
         command: The name of the command, or `""` for a transaction.
-        from_here: Whether this process made the change and has therefore sent Django's model signals. A command's
-            changes are made by the leader's worker, and not by its caller.
+        from_here: Whether this process made the change. That does not mean that it has sent `post_save`, which
+            `update()` and raw SQL do not. A command's changes are made by the leader's worker, and not by its caller.
         entry_index: The index of the entry, which calls that have committed together share.
     """
 

@@ -44,6 +44,7 @@ logger = logging.getLogger("raftlog.feed")
 BAD_MESSAGE: Final = 4400
 ANONYMOUS: Final = 4401
 FORBIDDEN: Final = 4403
+TIMED_OUT: Final = 4408
 TOO_SLOW: Final = 4429
 NO_FEED: Final = 4503
 
@@ -122,54 +123,75 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     Attributes:
         queue_limit: The number of messages to buffer for a slow browser. Beyond that, the connection is closed with
             code 4429 and the browser should reconnect with `since`.
+        subscribe_timeout: The seconds after which a connection that has not subscribed is closed with code 4408.
         channel_layer_alias: The consumer uses no channel layer. If your subclass does, set this to `"default"`.
     """
 
     queue_limit: ClassVar[int] = 1_000
+    subscribe_timeout: ClassVar[float] = 10.0
     # Changes come from the feed. With a layer, Channels would also wait on that, and end the consumer if it fails.
     channel_layer_alias = ""
+
+    _has_received = False  # whether the browser has sent the one message that it may send
+    _is_closed = False
+    # Anyone may connect, so this task limits for how long. After a subscription, it is the one that sends the changes.
+    _task: asyncio.Task[None]
 
     def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
         """Return whether the connection with this ASGI `scope` may follow changes to `model`.
 
-        Called once per model when a browser subscribes. The default requires an active staff user with the model's
-        view permission. An override may query the database.
+        Called once per model when a browser subscribes, also if the visitor is anonymous. The default requires an
+        active staff user with the model's view permission. An override may query the database.
         """
-        user, options = scope["user"], model._meta
-        codename = get_permission_codename("view", options)
-        return bool(user.is_active and user.is_staff and user.has_perm(f"{options.app_label}.{codename}"))
+        user, options = scope.get("user"), model._meta
+        permission = f"{options.app_label}.{get_permission_codename('view', options)}"
+        return bool(user is not None and user.is_active and user.is_staff and user.has_perm(permission))
 
     async def connect(self) -> None:
-        # The task that sends changes, or None until the browser subscribes.
-        self._sending: asyncio.Task[None] | None = None
-        user = self.scope.get("user")
-        self._is_signed_in = user is not None and user.is_authenticated
-        await self.accept()  # even to refuse, because otherwise the browser would not see the close code
-        if not self._is_signed_in:
-            await self.close(ANONYMOUS, "sign in first")
+        self._task = asyncio.create_task(self._close_at_timeout())
+        await self.accept()
+
+    async def close(self, code: int | None = None, reason: str | None = None) -> None:
+        if not self._is_closed:
+            self._is_closed = True
+            await super().close(code, reason)
 
     async def disconnect(self, code: int) -> None:
-        if self._sending is not None:
-            self._sending.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._sending
+        self._task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await self._task
 
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:
-        if not self._is_signed_in:
-            return  # sent before the connection was closed
-        if self._sending is not None:
+        if self._has_received or self._is_closed:
             await self.close(BAD_MESSAGE, "already subscribed; open another connection")
             return
+        self._has_received = True
+        self._task.cancel()
         try:
             models, since = _parse(text_data)
         except ValueError as error:
             await self.close(BAD_MESSAGE, str(error)[:120])
             return
+        except LookupError as error:
+            await self._refuse(BAD_MESSAGE, str(error))
+            return
         for model in models.values():
             if not await database_sync_to_async(self.can_subscribe)(self.scope, model):
-                await self.close(FORBIDDEN, f"permission denied for {model._meta.label_lower}"[:120])
+                await self._refuse(FORBIDDEN, f"permission denied for {model._meta.label_lower}")
                 return
-        self._sending = asyncio.create_task(self._send_changes(models, since))
+        self._task = asyncio.create_task(self._send_changes(models, since))
+
+    async def _close_at_timeout(self) -> None:
+        await asyncio.sleep(self.subscribe_timeout)
+        await self.close(TIMED_OUT, f"no subscription within {self.subscribe_timeout:g} seconds")
+
+    async def _refuse(self, code: int, reason: str) -> None:
+        """Close the connection. An anonymous visitor gets no reason, which would tell which models exist."""
+        user = self.scope.get("user")
+        if user is not None and user.is_authenticated:
+            await self.close(code, reason[:120])
+        else:
+            await self.close(ANONYMOUS, "sign in first")
 
     async def _send_changes(self, models: Mapping[str, type[Model]], since: int | None) -> None:
         broadcast = _broadcasts.setdefault(asyncio.get_running_loop(), Broadcast())
@@ -235,7 +257,7 @@ class _Encoder(DjangoJSONEncoder):
 
 
 def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:
-    """Return the requested models by table name, and `since`. Raises ValueError."""
+    """Return the requested models by table name, and `since`. Raises ValueError, or LookupError for a model."""
     if text is None or len(text) > MAX_MESSAGE:
         raise ValueError(f"expected a text message of at most {MAX_MESSAGE} characters")
     try:
@@ -249,7 +271,7 @@ def _model(label: str) -> type[Model]:
     try:
         return cast("type[Model]", apps.get_model(label))
     except (LookupError, ValueError):
-        raise ValueError(f"there is no model {label[:60]!r}: use the form app_label.model") from None
+        raise LookupError(f"there is no model {label[:60]!r}: use the form app_label.model") from None
 
 
 def _message(value: Value, models: Mapping[str, type[Model]]) -> dict[str, Any]:

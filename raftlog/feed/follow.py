@@ -7,11 +7,12 @@ import logging
 import threading
 
 from django.db import connections
+from django.db.models import Model
 
 from raftlog import signals
 from raftlog.exceptions import ChangeFeedOff
-from raftlog.feed.changes import Change, ChangeFeed, FeedReset, changes
-from raftlog.utils import forks
+from raftlog.feed.changes import RETRY, Change, ChangeFeed, FeedReset, changes
+from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.feed")
@@ -30,11 +31,11 @@ forks.in_child(_forked)
 
 
 def follow_changes(since: int | None = None) -> None:
-    """Start a thread that sends `raftlog.signals.rows_changed` in this process, unless it is already running.
+    """Start a thread that sends `rows_changed` and `changes_reset` in this process, unless it is already running.
 
-    The node's process does this automatically if the signal has receivers. In other processes, call it when they start
-    serving, for example in `asgi.py` or gunicorn's `post_fork` hook. `AppConfig.ready()` is too early because it runs
-    in every management command, and so is any point before a fork, which threads do not survive.
+    The node's process does this automatically if either signal has receivers. In other processes, call it when they
+    start serving, for example in `asgi.py` or gunicorn's `post_worker_init` hook. `AppConfig.ready()` is too early
+    because it runs in every management command, and so is any point before a fork, which threads do not survive.
 
     Args:
         since: The log index to start after, or None to start now.
@@ -52,11 +53,22 @@ def follow_changes(since: int | None = None) -> None:
                 _thread.start()
 
 
+def has_receivers() -> bool:
+    """Return whether a signal of the feed has a receiver. `Signal.has_listeners()` ignores those that name a sender."""
+    return bool(signals.rows_changed.receivers or signals.changes_reset.receivers)
+
+
 def _send_all(feed: ChangeFeed) -> None:
     try:
+        if feed.index is None:
+            # The feed was unreadable, so it begins later than follow_changes() has returned, and may miss changes.
+            while feed.index is None:
+                clock.sleep(RETRY)
+                feed.begin()
+            _send_reset(None, feed.index)
         for value in feed:
             if isinstance(value, FeedReset):
-                signals.send_logged(signals.changes_reset, logger, sender=None, index=value.index)
+                _send_reset(None, value.index)
             elif isinstance(value, Change):
                 send_signals(value)
     except ChangeFeedOff as error:
@@ -69,8 +81,15 @@ def _send_all(feed: ChangeFeed) -> None:
         connections[feed.settings.database].close()
 
 
+def _send_reset(model: type[Model] | None, index: int) -> None:
+    signals.send_logged(signals.changes_reset, logger, sender=model, index=index)
+
+
 def send_signals(change: Change) -> None:
-    """Send `rows_changed` once for each run of consecutive rows with the same kind of change."""
+    """Send `rows_changed` once for each run of consecutive rows with the same kind of change.
+
+    Then send `changes_reset` for each model whose rows are not listed, so that a receiver of keys misses no row.
+    """
     for (table, operation, columns), group in itertools.groupby(
         change.rows, lambda row: (row.table, row.operation, row.columns)
     ):
@@ -88,3 +107,6 @@ def send_signals(change: Change) -> None:
             command=change.command,
             from_here=change.from_here,
         )
+    for model in dict.fromkeys(row.model for row in change.rows if not row.key):
+        if model is not None:
+            _send_reset(model, change.index)

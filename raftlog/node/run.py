@@ -14,7 +14,6 @@ from typing import Any
 
 from django.db import connections
 
-from raftlog import signals
 from raftlog.client.this_process import set_current_node
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, TransportError
@@ -77,7 +76,7 @@ def _run(
     on_ready: Callable[[], None],
     on_waiting: Callable[[str], None],
 ) -> int:
-    from raftlog.feed.follow import follow_changes
+    from raftlog.feed.follow import follow_changes, has_receivers
 
     settings = node.settings
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
@@ -111,7 +110,7 @@ def _run(
         on_listening=lambda addresses: _start_serving(settings, local, on_ready),
         background=lambda: project.run(live.run()),  # an in-memory channel layer only works within one loop
     )
-    if signals.rows_changed.has_listeners():
+    if has_receivers():
         follow_changes()
     stopping = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):

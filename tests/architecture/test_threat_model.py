@@ -15,6 +15,7 @@ def test_the_table_covers_everybody_who_is_not_trusted():
     who = " ".join(row[0] for row in ROWS)
     expected = ("anonymous client", "`view_` permission", "reader of the logs", "user of the host", "database role")
     assert [each for each in expected if each not in who] == []
+    assert "ChangesConsumer" in who
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row[0])

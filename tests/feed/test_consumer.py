@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+from types import SimpleNamespace
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from channels.testing import WebsocketCommunicator
+from django.contrib.auth.models import AnonymousUser
 from django.db import OperationalError
 
 from raftlog.channels import ChangesConsumer
@@ -13,6 +15,7 @@ from raftlog.feed import changes as reading
 from raftlog.feed import consumer as channels
 from raftlog.feed.changes import Change, ChangedRow, FeedReset
 from tests.feed.models import MODELS, Article, Page
+from tests.recipes import recipe
 
 LABELS = {model._meta.label_lower: model for model in MODELS}
 
@@ -29,16 +32,12 @@ class User:
         return name in self.permissions
 
 
-class Anonymous(User):
-    is_authenticated = False
-
-
 READER = User("tests_feed.view_article")
 
 
 @pytest.fixture(autouse=True)
 def _models(monkeypatch):
-    monkeypatch.setattr(channels, "_model", LABELS.__getitem__)
+    monkeypatch.setattr(channels, "apps", SimpleNamespace(get_model=LABELS.__getitem__))
 
 
 async def connected(user=READER, consumer=ChangesConsumer):
@@ -139,7 +138,7 @@ def test_a_browser_whose_changes_were_pruned_gets_a_reset(node):
 @pytest.mark.parametrize(
     ("user", "code"),
     [
-        (Anonymous(), channels.ANONYMOUS),
+        (AnonymousUser(), channels.ANONYMOUS),
         (None, channels.ANONYMOUS),
         (User("tests_feed.view_page"), channels.FORBIDDEN),
     ],
@@ -147,8 +146,7 @@ def test_a_browser_whose_changes_were_pruned_gets_a_reset(node):
 def test_a_user_without_permission_for_a_model_is_refused(node, user, code):
     async def main():
         browser = await connected(user)
-        if code == channels.FORBIDDEN:
-            await browser.send_json_to({"subscribe": ["tests_feed.article"]})
+        await browser.send_json_to({"subscribe": ["tests_feed.article"]})
         assert await code_of(browser) == code
 
     async_to_sync(main)()
@@ -246,24 +244,74 @@ def test_a_host_without_a_feed_closes_the_connection(node, settings):
     async_to_sync(main)()
 
 
-def test_an_anonymous_visitor_cannot_subscribe(node):
-    """raftlog refuses anonymous visitors without asking the project's `can_subscribe`."""
-    asked = []
+@pytest.fixture
+def public():
+    """The documentation's consumer for a public page."""
+    names = {"ChangesConsumer": ChangesConsumer, "Article": Article}
+    exec(recipe("docs/howto/changes.md", "consumer"), names)
+    return names["Changes"]
 
-    class Open(ChangesConsumer):
-        def can_subscribe(self, scope, model):
-            asked.append(scope["user"])
-            return True
 
+async def refusal(labels, **options):
+    """The message with which the server closes a connection that subscribes to these models."""
+    browser = await connected(**options)
+    await browser.send_json_to({"subscribe": labels})
+    message = await browser.receive_output(5)
+    await browser.disconnect()
+    return message["code"], message["reason"]
+
+
+@pytest.mark.parametrize("user", [AnonymousUser(), None], ids=["anonymous", "no middleware"])
+def test_an_anonymous_visitor_follows_only_the_models_that_the_project_opens(node, public, user):
     async def main():
-        browser = await connected(Anonymous(), Open)
+        browser, _ = await subscribed(user=user, consumer=public)
+        await sync_to_async(Page.objects.create)(slug="private")
+        article = await create(title="ale")
+        row = {"model": "tests_feed.article", "operation": "insert", "pk": article.pk, "columns": []}
+        assert (await browser.receive_json_from(5))["rows"] == [row]
+        await browser.disconnect()
+        code, _ = await refusal(["tests_feed.article", "tests_feed.page"], user=user, consumer=public)
+        assert code == channels.ANONYMOUS
+
+    async_to_sync(main)()
+
+
+def test_an_anonymous_visitor_does_not_learn_which_models_exist(node):
+    async def main():
+        for label in ("tests_feed.page", "tests_feed.missing"):
+            assert await refusal([label], user=AnonymousUser()) == (channels.ANONYMOUS, "sign in first")
+        code, reason = await refusal(["tests_feed.missing"])
+        assert code == channels.BAD_MESSAGE
+        assert "there is no model 'tests_feed.missing'" in reason
+
+    async_to_sync(main)()
+
+
+def test_a_refused_connection_cannot_subscribe_again(node, public):
+    async def main():
+        browser = await connected(AnonymousUser(), public)
+        await browser.send_json_to({"subscribe": ["tests_feed.page"]})
         await browser.send_json_to({"subscribe": ["tests_feed.article"]})
         assert await code_of(browser) == channels.ANONYMOUS
         assert await browser.receive_nothing(0.2)
         await browser.disconnect()
 
     async_to_sync(main)()
-    assert asked == []
+
+
+def test_a_connection_that_does_not_subscribe_is_closed(node, monkeypatch):
+    monkeypatch.setattr(ChangesConsumer, "subscribe_timeout", 0.3)
+
+    async def main():
+        browser, _ = await subscribed()
+        silent = await connected(AnonymousUser())
+        assert await code_of(silent) == channels.TIMED_OUT
+        await create(title="ale")
+        assert (await browser.receive_json_from(5))["type"] == "change"
+        await browser.disconnect()
+        await silent.disconnect()
+
+    async_to_sync(main)()
 
 
 def test_a_browser_that_returns_while_the_database_is_unavailable_misses_no_change(node, monkeypatch):

@@ -143,7 +143,6 @@ def test_signals_name_the_rows_and_whether_this_process_changed_them(node, recei
     expected = {"table": "tests_feed_article", "operation": "insert", "columns": (), "command": "", "from_here": True}
     assert expected.items() <= first.items()
     assert first["keys"] == list(Article.objects.exclude(title="cider").values_list("pk", flat=True).order_by("pk"))
-    # The node runs commands. So only the node's process has sent Django's signals for them, and this is another one.
     assert (second["command"], second["from_here"]) == (publish.name, True)  # the worker is a thread of this process
     # After a fork, a process has a new session. Changes of another session are not `from_here`.
     thread.join(10)
@@ -163,6 +162,27 @@ def test_a_follower_sends_changes_reset_after_missed_changes(node, received):
     follow_changes(1)
     wait_until(lambda: received)
     assert received == [("reset", node.machine.last_applied)]
+
+
+def test_a_follower_that_begins_late_sends_changes_reset(node, received, monkeypatch):
+    """The process may cache a row once the database is readable, and the row may change before the feed begins."""
+    with monkeypatch.context() as patched:
+        patched.setattr(reading, "read_feed", lambda *arguments: connections["default"].cursor().execute("SELECT x"))
+        follow_changes()
+        Article.objects.create(title="ale")
+    wait_until(lambda: received, timeout=10)
+    assert received == [("reset", node.machine.last_applied)]
+
+
+@pytest.mark.parametrize("signal", [signals.rows_changed, signals.changes_reset])
+def test_the_node_notices_a_receiver_that_names_its_sender(signal):
+    def receive(**arguments):
+        pass
+
+    signal.connect(receive, sender=Article)
+    assert following.has_receivers()
+    signal.disconnect(receive, sender=Article)
+    assert not following.has_receivers()
 
 
 def test_a_reader_polls_less_often_while_nothing_changes(node, monkeypatch):

@@ -1,9 +1,7 @@
-"""The site of the nodes of test_slow_browser.py. Every visitor is signed in, and hears of all changes.
+"""The site of the nodes of test_slow_browser.py. Every visitor hears of all changes.
 
 Few messages wait for a visitor who reads slowly, so that the test soon sees what happens to one.
 """
-
-from types import SimpleNamespace
 
 from channels.routing import ProtocolTypeRouter, URLRouter
 from django.core.asgi import get_asgi_application
@@ -21,11 +19,4 @@ class Changes(ChangesConsumer):
         return True
 
 
-_sockets = URLRouter([path("changes/", Changes.as_asgi())])
-
-
-async def signed_in(scope, receive, send):
-    await _sockets(scope | {"user": SimpleNamespace(is_authenticated=True)}, receive, send)
-
-
-application = ProtocolTypeRouter({"http": http, "websocket": signed_in})
+application = ProtocolTypeRouter({"http": http, "websocket": URLRouter([path("changes/", Changes.as_asgi())])})
