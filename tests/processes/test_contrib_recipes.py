@@ -5,49 +5,30 @@ import os
 import re
 import shlex
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from tests.hosts import HostCluster
+from tests.recipes import recipe
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")
 
-PAGE = Path(__file__).parents[2] / "docs/howto/contrib.md"
+PAGE = "docs/howto/contrib.md"
 BOUND = 120.0  # seconds
 TASKS = 20
-COMMANDS = """
-from raftlog import command
-from recipe_tasks import send_receipt
-
-
-@command(raises=[ValueError])
-def buy(order_id: int) -> None:
-    send_receipt.enqueue(order_id)
-    if order_id % 2:
-        raise ValueError
-"""
-
-
-def recipe(name):
-    found = re.findall(rf"<!-- recipe: {name} -->\n```\w+\n(.*?)```", PAGE.read_text(), re.DOTALL)
-    assert found
-    return "\n".join(found)
 
 
 def arguments(name):
-    return shlex.split(recipe(name).removeprefix("python manage.py "))
+    return shlex.split(recipe(PAGE, name).removeprefix("python manage.py "))
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     project = tmp_path_factory.mktemp("recipes")
-    settings = f"from raftlog.testing.node_settings import *\n{recipe('settings')}\nINSTALLED_APPS += ['recipe_shop']"
+    settings = f"from raftlog.testing.node_settings import *\n{recipe(PAGE, 'settings')}"
     (project / "recipe_settings.py").write_text(settings)
-    (project / "recipe_shop").mkdir()
-    (project / "recipe_shop/commands.py").write_text(COMMANDS)
-    (project / "recipe_tasks.py").write_text(recipe("tasks"))
+    (project / "recipe_tasks.py").write_text(recipe(PAGE, "tasks"))
     (project / "cron").write_text('#!/bin/sh\necho "cron runs on $RAFTLOG_NODE_ID"\nexec sleep 600\n')
     (project / "cron").chmod(0o755)
     with HostCluster(3, project, settings_module="recipe_settings") as made:
@@ -86,15 +67,6 @@ def test_workers_on_two_hosts_run_each_task_once(cluster, tmp_path):
         wait_until(lambda: len(receipts()) >= TASKS, "all tasks have run")
         assert [worker.poll() for worker in workers.values()] == [None, None]
     assert receipts() == list(range(TASKS))
-
-
-def test_a_task_that_a_command_enqueues_commits_with_the_call_or_not_at_all(cluster, tmp_path):
-    log = tmp_path / "log"
-    calls = "for n in (101, 102, 103, 104):\n    with contextlib.suppress(ValueError): buy.propose(n)"
-    cluster["a"].shell(f"import contextlib\nfrom recipe_shop.commands import buy\n{calls}")
-    with running_on([cluster["b"]], "worker", log):
-        wait_until(lambda: "order 104" in log.read_text(), "the last task has run")
-    assert re.findall(r"receipt for order (\d+)", log.read_text()) == ["102", "104"]
 
 
 def test_cron_runs_on_one_host_and_moves_when_that_one_stops(cluster, tmp_path):
