@@ -11,8 +11,10 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
 from raftlog.apply.port import BackendPort, TransactionPort
+from raftlog.backends.actor_cursor import UserLoadingCursor
 from raftlog.backends.derived import combined
 from raftlog.backends.transaction import BaseTransaction, State
+from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
@@ -88,6 +90,10 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         if in_command.get() and is_second_alias(self.alias, limits().alias):
             raise NotReplicable(f"a command cannot use the second alias {self.alias!r}: use {limits().alias!r}")
         super().ensure_connection()
+
+    def _prepare_cursor(self, cursor: Any) -> Any:
+        prepared = super()._prepare_cursor(cursor)  # type: ignore[misc]
+        return UserLoadingCursor(prepared, self) if needs_user() else prepared
 
     def close(self) -> None:
         forks.notice()

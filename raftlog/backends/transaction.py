@@ -13,6 +13,7 @@ from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.write_set import Upkeep, WriteSet, encode_write_set
 from raftlog.client import effects, freshness
+from raftlog.client.actor import current_actor
 from raftlog.client.freshness import Freshness, ReadTables
 from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
@@ -158,6 +159,8 @@ class BaseTransaction(ABC):
 
     def _send(self, write_set: WriteSet) -> ApplyResult:
         """Propose the write set as one entry or, if it is large, in fragments (rule: fragments)."""
+        if write_set.group is None:
+            write_set.actor = current_actor()
         body = fragments.encode_rest(write_set)
         # The steps of a large transaction have already been encoded in parts, and are not in `body`.
         parts_bytes = write_set.steps.size if isinstance(write_set.steps, fragments.Parts) else 0

@@ -24,6 +24,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 import msgspec
 from msgspec.msgpack import Ext
 
+from raftlog.apply.transactions.write_set import Actor
 from raftlog.apply.undecodable import DECODE_ERRORS
 from raftlog.exceptions import InvalidArguments
 
@@ -121,14 +122,19 @@ class CommandBody(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     arguments: dict[str, Any]
     keyed: Keyed | None = None
     locale: Locale = NO_LOCALE
+    actor: Actor | None = None  # write_set.actor_of() relies on its position
 
 
 def encode_command(
-    name: str, arguments: dict[str, Any], keyed: Keyed | None = None, locale: Locale = NO_LOCALE
+    name: str,
+    arguments: dict[str, Any],
+    keyed: Keyed | None = None,
+    locale: Locale = NO_LOCALE,
+    actor: Actor | None = None,
 ) -> bytes:
     """See CommandBody."""
     key = keyed and [keyed.scope, keyed.key, keyed.digest]
-    return encode([name, arguments, key, [locale.language, locale.time_zone]])
+    return encode([name, arguments, key, [locale.language, locale.time_zone], actor and [actor.user, actor.request_id]])
 
 
 def decode_command(body: bytes | memoryview) -> CommandBody:

@@ -6,6 +6,7 @@ import datetime
 from dataclasses import dataclass, field
 from typing import Final
 
+from raftlog.client.actor import Actor
 from raftlog.utils import clock
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
@@ -19,11 +20,13 @@ class CommandContext:
         command: The name of the command.
         term: The term of the leader that runs the call. The call takes effect in this term or not at all.
         log_time: `now`, in microseconds since the epoch.
+        actor: Who has made the call, or None.
     """
 
     command: str = ""
     term: int = 1
     log_time: int = field(default_factory=lambda: clock.wall_microseconds())
+    actor: Actor | None = None
 
     @property
     def now(self) -> datetime.datetime:

@@ -146,7 +146,7 @@ class Group:
             ended = run_call(self._connection.alias, command, body, context, port.savepoint(), end_call)
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
-        self._record(call, ended.status, ended.result, command.name)
+        self._record(call, ended.status, ended.result, command.name, is_repeat=ended.is_repeat)
         if ended.hooks:
             self._hooks.append(ended.hooks)
         return len(ended.result)
@@ -171,10 +171,10 @@ class Group:
         if call.attempts < MAX_ATTEMPTS and _is_conflict(ended.error):
             raise _RollBack(ended.error, is_conflict=True)
 
-    def _record(self, call: Call, status: int, result: bytes, name: str = "") -> None:
+    def _record(self, call: Call, status: int, result: bytes, name: str = "", *, is_repeat: bool = False) -> None:
         header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
         name = name or codec.name_of_command(body)
-        self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result))
+        self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result, is_repeat))
 
     # After a rollback
 

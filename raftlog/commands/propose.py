@@ -14,6 +14,7 @@ from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
+from raftlog.client.actor import aload_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
@@ -39,6 +40,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     """Asynchronous version of propose(). Cancelling it leaves the outcome unknown."""
     if inline_proposer() is not None:  # it uses the connection, which belongs to the thread of synchronous code
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
+    await aload_user()
     entry = _entry(command, arguments, **options)
     with effects.proposing(), forks.using_node, Wait(WaitEvent.COMMIT):
         return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))

@@ -14,6 +14,7 @@ import msgspec
 from django.apps import apps
 from django.utils.module_loading import autodiscover_modules
 
+from raftlog.client.actor import current_actor, load_user
 from raftlog.commands import codec, failures
 from raftlog.commands.arguments import Arguments, annotated_type, signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
@@ -73,13 +74,14 @@ class CommandFunction:
         return f"<Command {self.__module__}.{self.function.__qualname__}>"
 
     def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
-        """Return the body of a call, with this thread's language and time zone.
+        """Return the body of a call, with this thread's language, time zone and actor.
 
         `max_bytes` applies unless the command has its own limit. Raises InvalidArguments, PayloadTooLarge.
         """
         checked = self.arguments.check(self.name, arguments)
         keyed = key.asking("command", self.name, self.arguments.without_defaults(checked)) if key is not None else None
-        body = codec.encode_command(self.name, checked, keyed, current_locale())
+        load_user()
+        body = codec.encode_command(self.name, checked, keyed, current_locale(), current_actor())
         limit = self.max_bytes or max_bytes
         if len(body) > limit:
             raise PayloadTooLarge(

@@ -5,6 +5,7 @@ The worker (group.py) and a project's tests (testing/inline.py) both use this.
 
 from __future__ import annotations
 
+import dataclasses
 import decimal
 import os
 import traceback
@@ -18,9 +19,10 @@ import msgspec
 from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.failures import lacks_schema
+from raftlog.client import actor
 from raftlog.client.in_command import in_command
 from raftlog.commands import codec, failures, idempotency
-from raftlog.commands.codec import CommandBody, Locale
+from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext
 from raftlog.commands.hooks import Hook
 from raftlog.commands.locale import activate
@@ -57,6 +59,7 @@ class Ended(NamedTuple):
     result: bytes
     hooks: list[Hook]
     error: BaseException | None = None
+    is_repeat: bool = False  # as in CallRecord
 
 
 def find_command(commands: Registry, encoded: bytes) -> tuple[CommandFunction, CommandBody]:
@@ -92,20 +95,20 @@ def run_call(
     try:
         with savepoint:
             with _own_blocks_only(connection):
-                result = _new_context().run(_call, alias, command, body, context)
+                result, is_repeat = _new_context().run(_call, alias, command, body, context)
             if connection.closed_in_transaction or connection.needs_rollback:
                 raise transaction.TransactionManagementError(
                     _CLOSED if connection.closed_in_transaction else _INCOMPLETE
                 )
             check_changes()
-            hooks = [partial(_run_hook, hook, body.locale) for _, hook, _ in connection.run_on_commit[first_hook:]]
+            hooks = [partial(_run_hook, hook, body) for _, hook, _ in connection.run_on_commit[first_hook:]]
             del connection.run_on_commit[first_hook:]
     except Interrupted:
         raise
     except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
         del connection.run_on_commit[first_hook:]
         return failed(command, error)
-    return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks])
+    return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks], is_repeat=is_repeat)
 
 
 def failed(command: CommandFunction, error: BaseException) -> Ended:
@@ -147,14 +150,17 @@ def _own_blocks_only(connection: Any) -> Iterator[None]:
         raise UnbalancedAtomic(_UNBALANCED)
 
 
-def _call(alias: str, command: CommandFunction, body: CommandBody, context: CommandContext) -> bytes:
-    """Return the encoded result, which is an earlier call's if that had the same idempotency key."""
+def _call(alias: str, command: CommandFunction, body: CommandBody, context: CommandContext) -> tuple[bytes, bool]:
+    """Return the encoded result, and whether it is that of an earlier call with the same idempotency key."""
     in_command.set(True)
     keyed = body.keyed
     recorded = idempotency.find(alias, keyed, context.log_time) if keyed is not None else None
     if recorded is not None and not recorded.has_expired:
-        return recorded.result
+        return recorded.result, True
     activate(body.locale)
+    if body.actor is not None:
+        actor.activate(body.actor)
+        context = dataclasses.replace(context, actor=body.actor)
     with other_databases_read_only(alias):
         try:
             arguments = command.arguments.receive(body.arguments)
@@ -165,7 +171,7 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
         idempotency.record(alias, keyed, recorded, log_time=context.log_time, result=result)
         if idempotency.is_expiry_due(keyed):
             idempotency.forget_expired(alias, context.log_time)
-    return result
+    return result, False
 
 
 def _call_function(command: CommandFunction, context: CommandContext, arguments: dict[str, Any]) -> Any:
@@ -177,7 +183,8 @@ def _call_function(command: CommandFunction, context: CommandContext, arguments:
             os._exit(0)
 
 
-def _run_hook(hook: Callable[[], object], locale: Locale) -> None:
+def _run_hook(hook: Callable[[], object], body: CommandBody) -> None:
     """hooks.run_hooks() calls this in a new context."""
-    activate(locale)
+    activate(body.locale)
+    actor.activate(body.actor)
     hook()

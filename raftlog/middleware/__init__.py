@@ -1,7 +1,8 @@
 """Middleware for a project's MIDDLEWARE setting."""
 
+from raftlog.middleware.actor import ActorMiddleware
 from raftlog.middleware.conflicts import RetryConflictsMiddleware
 from raftlog.middleware.idempotency import IdempotencyMiddleware
 from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
 
-__all__ = ["IdempotencyMiddleware", "RetryConflictsMiddleware", "ServiceUnavailableMiddleware"]
+__all__ = ["ActorMiddleware", "IdempotencyMiddleware", "RetryConflictsMiddleware", "ServiceUnavailableMiddleware"]

@@ -22,7 +22,7 @@ from tests.apply.conftest import migrated_sqlite
 from tests.apply.warehouse.models import Item
 
 ALL = [f"raftlog.middleware.{name}" for name in raftlog.middleware.__all__]
-IDEMPOTENCY, RETRY, _ = ALL
+_, IDEMPOTENCY, RETRY, _ = ALL
 WAIT = 60
 
 

@@ -22,6 +22,7 @@ from raftlog.apply.transactions.write_set import (
     Fragments,
     Step,
     WriteSet,
+    actor_of,
     decode_write_set,
     encode_write_set,
     has_new_step,
@@ -96,7 +97,8 @@ def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
 
 def _without_large_bodies(group: CallGroup) -> CallGroup:
     calls = [
-        msgspec.structs.replace(call, body=b"") if len(call.body) > MAX_SHOWN_BODY else call for call in group.calls
+        msgspec.structs.replace(call, body=b"", kept_actor=actor_of(call)) if len(call.body) > MAX_SHOWN_BODY else call
+        for call in group.calls
     ]
     return CallGroup(group.term, calls)
 

@@ -14,12 +14,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Any, Final, get_args
+from typing import Annotated, Any, Final, get_args
 
 import msgspec
 
 from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
-from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
+from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS, client_header
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -36,6 +36,10 @@ NEEDS_ONLY_PRIMARY: Final = 256  # its caller does not wait for its own host to 
 
 # The status of a call that the worker has not run, because its session has a result for it already, or refuses it.
 SKIPPED: Final = -1
+
+# Characters in the fields of an Actor
+MAX_USER: Final = 255
+MAX_REQUEST_ID: Final = 200
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -311,6 +315,18 @@ class KeyOrigin(msgspec.Struct, array_like=True, frozen=True):
     term: int
 
 
+class Actor(msgspec.Struct, array_like=True, frozen=True):
+    """Who is responsible for a call or a transaction.
+
+    Attributes:
+        user (str): The user's primary key as text, or `""` if there is no user.
+        request_id (str): The ID of the request or the job, or `""`.
+    """
+
+    user: Annotated[str, msgspec.Meta(max_length=MAX_USER)] = ""
+    request_id: Annotated[str, msgspec.Meta(max_length=MAX_REQUEST_ID)] = ""
+
+
 class CallRecord(msgspec.Struct, array_like=True, frozen=True):
     """One call of a command, and how it has ended."""
 
@@ -320,6 +336,34 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
     body: bytes
     status: int  # APPLIED, FAILED or SKIPPED
     result: bytes  # as in an Outcome
+    is_repeat: bool = False  # whether the function did not run, because its idempotency key had a result
+    kept_actor: Actor | None = None  # that of `body`, if that has been dropped. See actor_of()
+
+    @property
+    def is_scheduled(self) -> bool:
+        """Whether no session has proposed it."""
+        return not any(client_header(self.header).session)
+
+
+class _CallBody(msgspec.Struct, array_like=True):
+    """The fields of commands.codec.CommandBody up to its actor."""
+
+    name: msgspec.Raw
+    arguments: msgspec.Raw
+    keyed: msgspec.Raw = msgspec.Raw()
+    locale: msgspec.Raw = msgspec.Raw()
+    actor: Actor | None = None
+
+
+_call_body_decoder = msgspec.msgpack.Decoder(_CallBody)
+
+
+def actor_of(call: CallRecord) -> Actor | None:
+    """Return the actor of a call, without decoding its arguments."""
+    try:
+        return _call_body_decoder.decode(call.body).actor if call.body else call.kept_actor
+    except DECODE_ERRORS:
+        return None
 
 
 class CallGroup(msgspec.Struct, array_like=True, frozen=True):
@@ -362,6 +406,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     fragments: Fragments | None = None
     origin: Origin | None = None
     group: CallGroup | None = None
+    actor: Actor | None = None  # a group has none, because each of its calls has its own
 
     @classmethod
     def of_steps(cls, steps: list[Step], *, flags: int = 0) -> WriteSet:
@@ -410,6 +455,35 @@ def decode_write_set(body: bytes | memoryview) -> WriteSet:
         is_newer = _first_number(body) > FORMAT or has_new_step(fields.get("steps", b""))
         raise undecodable(f"a transaction entry of {len(body)} bytes", error, may_be_newer=is_newer) from error
     return write_set
+
+
+class Outline(msgspec.Struct, array_like=True, gc=False):
+    """A WriteSet whose rows are left encoded, for code that searches many entries."""
+
+    format: int
+    base: int
+    flags: int
+    tables: list[tuple[str, bytes]]
+    steps: msgspec.Raw
+    read_tables: msgspec.Raw
+    read_rows: msgspec.Raw
+    altered: msgspec.Raw = msgspec.Raw()
+    allocated: msgspec.Raw = msgspec.Raw()
+    fragments: Fragments | None = None
+    origin: msgspec.Raw = msgspec.Raw()
+    group: CallGroup | None = None
+    actor: Actor | None = None
+
+
+_outline_decoder = msgspec.msgpack.Decoder(Outline)
+
+
+def decode_outline(payload: bytes) -> Outline | None:
+    """Decode the payload of a write set, or return None if that is not possible."""
+    try:
+        return _outline_decoder.decode(memoryview(payload)[HEADER_BYTES:])
+    except DECODE_ERRORS:
+        return None
 
 
 class _Beginning(msgspec.Struct, array_like=True):

@@ -119,7 +119,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         """Django creates a named cursor from a class of its own, whichever backend's create_cursor() was called."""
         if self._is_replicated and isinstance(cursor, psycopg.Cursor | psycopg.ServerCursor):
             cursor.__class__ = guarded.guarded_class(type(cursor))
-        return super()._prepare_cursor(cursor)  # type: ignore[misc]
+        return super()._prepare_cursor(cursor)
 
     def connect(self) -> None:
         super().connect()

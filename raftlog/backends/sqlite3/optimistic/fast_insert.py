@@ -26,6 +26,7 @@ from raftlog.backends.sqlite3.schema.columns import affinity, is_integer
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 from raftlog.backends.sqlite3.sql.statements import Parameters
 from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.client.actor import current_actor
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.
 _FIELD_CHECKS: Final = re.compile(r'CHECK \(("\w+" >= 0|\(JSON_VALID\("\w+"\) OR "\w+" IS NULL\))\)')
@@ -142,6 +143,7 @@ class FastInsert:
         transaction = self._transaction
         tables = [(table.name, table.digest)]
         write_set = WriteSet(FORMAT, base, FAST_PATH, tables, [Inserts(0, images)], read_tables=[], read_rows=[])
+        write_set.actor = current_actor()
         body = encode_write_set(write_set)
         if len(body) > min(transaction.max_bytes, FRAGMENT_BYTES):
             return None
