@@ -12,22 +12,27 @@ from typing import TYPE_CHECKING
 __version__ = "0.1.0"
 
 __all__ = [
+    "Actor",
     "Change",
     "ChangedRow",
     "CommandContext",
     "CommandFailed",
     "FeedProgress",
     "FeedReset",
+    "HistoryUnavailable",
     "IdempotencyKeyReused",
     "NotProposed",
     "OutcomeUnknown",
     "RaftlogError",
     "ReadNotConfirmed",
+    "RecordedCall",
     "TransactionConflict",
+    "actor",
     "aoutcome",
     "changes",
     "command",
     "follow_changes",
+    "history",
     "idempotent",
     "linearizable",
     "lock",
@@ -40,6 +45,7 @@ __all__ = [
 
 if TYPE_CHECKING:
     from raftlog import exceptions as exceptions
+    from raftlog.client.actor import Actor, actor
     from raftlog.client.reads import linearizable, max_staleness
     from raftlog.client.retry import retry_on_conflict
     from raftlog.commands.context import CommandContext
@@ -48,10 +54,18 @@ if TYPE_CHECKING:
     from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.contrib.leader import only_on_leader
     from raftlog.contrib.locks import lock, semaphore
-    from raftlog.exceptions import CommandFailed, IdempotencyKeyReused, NotProposed, OutcomeUnknown, RaftlogError
+    from raftlog.exceptions import (
+        CommandFailed,
+        HistoryUnavailable,
+        IdempotencyKeyReused,
+        NotProposed,
+        OutcomeUnknown,
+        RaftlogError,
+    )
     from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
     from raftlog.feed.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
     from raftlog.feed.follow import follow_changes
+    from raftlog.operations.inspection.history import RecordedCall, history
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this module.
     def __getattr__(name):
@@ -65,6 +79,7 @@ else:
 
 # Where each name is defined. Those that are not listed come from raftlog.exceptions.
 _EXPORTS = {
+    "client.actor": ("Actor", "actor"),
     "client.reads": ("linearizable", "max_staleness"),
     "client.retry": ("retry_on_conflict",),
     "commands.context": ("CommandContext",),
@@ -75,4 +90,5 @@ _EXPORTS = {
     "contrib.locks": ("lock", "semaphore"),
     "feed.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
     "feed.follow": ("follow_changes",),
+    "operations.inspection.history": ("RecordedCall", "history"),
 }

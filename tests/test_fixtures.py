@@ -10,7 +10,7 @@ from django.db import connection
 
 from raftlog.apply.metadata.tables import AppliedIndex, ensure_tables
 
-INTERNAL = ("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult")
+INTERNAL = ("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult", "raftlog_rejection")
 
 
 def dumped(*options):

@@ -16,6 +16,7 @@ from raftlog.apply.batch import BatchEffects, Entry, entries
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.failures import describe_failure, describe_refusal
 from raftlog.apply.held import EntryPrimary, Held, Watch
+from raftlog.apply.metadata.rejections import record_if_rejected
 from raftlog.apply.metadata.sessions import Result, refused
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained, encode_apply_result
@@ -101,6 +102,7 @@ class Dispatcher:
         self._calls = []
         result = effects.sessions.once(header, entry.log_time, partial(self._run_proposal, entry, header))
         effects.outcomes.append(Outcome(entry.payload[KEY], *result))
+        record_if_rejected(effects.cursor, entry.index, entry.payload, result)
         if result.status == APPLIED:
             for call in self._calls:
                 self._end_call(entry, call)

@@ -70,6 +70,7 @@ TABLE: Final[dict[Handling, tuple[str, ...]]] = {
         "InvalidArguments",
         "CannotEncode",
         "ChangeFeedOff",
+        "HistoryUnavailable",
         "LockError",
         "LockLost",
         "StaleToken",

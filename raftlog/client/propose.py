@@ -18,6 +18,7 @@ from django.dispatch import receiver
 
 from raftlog.apply.failures import SESSION_EXPIRED, refusal_of
 from raftlog.apply.metadata.sessions import SESSION_TTL
+from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
@@ -44,6 +45,9 @@ class InlineProposer(Proposer, Protocol):
 
     def find(self, key: bytes) -> Outcome | None:
         """Return the outcome of the entry with this key."""
+
+    def logged_calls(self) -> list[tuple[tuple[int, int], int, CallRecord]]:
+        """Return the position, log time and record of each call, for history(). Raises HistoryUnavailable."""
 
 
 class Limits(NamedTuple):

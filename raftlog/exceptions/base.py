@@ -148,6 +148,10 @@ class InvalidArguments(RaftlogError, TypeError):
 # Reading
 
 
+class HistoryUnavailable(RaftlogError):
+    """`history()` cannot report every call from its start on, usually because those entries are no longer kept."""
+
+
 class ChangeFeedOff(RaftlogError):
     """The change feed is disabled or missing on this host."""
 

@@ -21,6 +21,7 @@ from django.db.utils import DatabaseError
 
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import port_of
+from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
@@ -30,8 +31,9 @@ from raftlog.commands.failures import decode_failure
 from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command, run_call
-from raftlog.exceptions import NotProposed, OutcomeUnknown
+from raftlog.exceptions import HistoryUnavailable, NotProposed, OutcomeUnknown
 from raftlog.exceptions.database import TransactionConflict
+from raftlog.operations.inspection.history import LoggedCall
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome
@@ -69,6 +71,7 @@ class Inline:
     def __init__(self, alias: str = "") -> None:
         self.alias = alias or limits().alias
         self.entries: list[Proposed] = []
+        self._logged_calls: list[LoggedCall] = []
         self._log_time = self._began_at = clock.wall_microseconds()
         self._last_index = 0  # of the last command started, if any; reset() keeps this and `_results`
         self._results: dict[bytes, Outcome] = {}  # by proposal key
@@ -140,6 +143,7 @@ class Inline:
         """Clear the entries and pending failures, and reset log time, for another test on the same data."""
         self._log_time = self._began_at
         self.entries.clear()
+        self._logged_calls.clear()
         self._failures.clear()
         self._commits.failures.clear()
 
@@ -191,6 +195,9 @@ class Inline:
     def find(self, key: bytes) -> Outcome | None:
         return self._results.get(key)
 
+    def logged_calls(self) -> list[LoggedCall]:
+        return list(self._logged_calls)
+
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         return ClaimAnswer(ClaimStatus.HELD, self._last_index or 1)  # nothing competes for the lock in a test
 
@@ -213,6 +220,9 @@ class Inline:
         if isinstance(ended.error, KeyboardInterrupt):
             raise ended.error
         hooks += ended.hooks
+        header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
+        record = CallRecord(header, command.name, encoded, ended.status, ended.result, ended.is_repeat)
+        self._logged_calls.append(((self._last_index, 0), self._log_time, record))
         arguments = body.arguments
         with suppress(Exception):  # the call has failed with the same exception
             arguments = command.arguments.receive(arguments)
@@ -232,6 +242,10 @@ class DefaultInline(Inline):
             self._log_time = max(self._log_time, clock.wall_microseconds())
             yield
             self.entries.clear()
+            self._logged_calls.clear()
+
+    def logged_calls(self) -> list[LoggedCall]:
+        raise HistoryUnavailable("this test keeps no history: use the raft_inline fixture or RaftInlineTestCase")
 
 
 def with_replicated(databases: Iterable[str] | None) -> Iterable[str]:

@@ -50,7 +50,7 @@ def test_raft_log_decodes_the_log_of_any_node(cluster):
     assert ok
     transaction, command = entries
     assert command["command"] == "upgraded_shop.buy"
-    assert (command["arguments"], command["outcome"]) == ({"reference": "screw", "quantity": -9}, "returned")
+    assert (command["arguments"], command["outcome"]) == ({"reference": "screw", "quantity": -9}, "succeeded")
     assert {change["table"] for change in command["changes"]} == {TABLE, "upgraded_shop_order"}
     [change] = transaction["changes"]
     assert (change["operation"], change["table"], transaction["committed"]) == ("insert", TABLE, True)

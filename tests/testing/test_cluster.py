@@ -38,6 +38,7 @@ def test_commands_and_transactions_reach_every_database(raft_cluster):
     for node in cluster.names:
         with cluster.on(node):
             assert names() == ["milk", "salt", "tea"]
+            assert [call.outcome for call in raftlog.history()] == ["succeeded", "succeeded", "failed"]
     assert Item.objects.get(name="tea").stock == 3
 
 

@@ -298,3 +298,15 @@ class MixinTest(RaftInlineMixin, TestCase):
         self.raft_inline.fail_next(raftlog.exceptions.Overloaded)
         with pytest.raises(raftlog.exceptions.Overloaded):
             add_item.propose(name="tea")
+
+
+def test_the_history_has_the_calls_of_the_test(raft_inline):
+    with raftlog.actor(7):
+        add_item.propose(name="tea", stock=1)
+    later = raft_inline.travel(60)
+    with pytest.raises(OutOfStock):
+        take.propose(name="tea", quantity=2)
+    added, refused = raftlog.history()
+    assert (added.actor.user, added.outcome, refused.outcome, refused.time) == ("7", "succeeded", "failed", later)
+    for options in ({"since": added.position}, {"since": later}, {"commands": [take]}):
+        assert [call.position for call in raftlog.history(**options)] == [refused.position]

@@ -20,7 +20,7 @@ import msgspec
 from raftlog.apply.features import FIRST
 from raftlog.exceptions import ApplyStopped
 
-SCHEMA_VERSION: Final = 4
+SCHEMA_VERSION: Final = 5
 OTHER_APPLIER_ADVICE: Final = (
     "Another node is using this database, or it was restored while the node was running. Give each node its own "
     "database and restart this node"

@@ -19,6 +19,7 @@ OWN_TABLES: Final = (
     "raftlog_appliedindex",
     "raftlog_clientsession",
     "raftlog_sessionresult",
+    "raftlog_rejection",
     "raftlog_tables",
     "raftlog_rows",
     "raftlog_fragments",

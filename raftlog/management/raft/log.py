@@ -8,6 +8,10 @@ Without --from, the most recent entries are shown, oldest first. A * marks an un
 still replace. Row values are labeled with column names, or with positions if the table's schema has changed since.
 Calls that have committed together have the same index.
 
+With --json, each call and transaction has an "actor" and an "outcome": succeeded, failed (the command raised an
+exception), rejected (the entry took no effect), pending (not applied on this host yet) or unknown. Only this host's
+database knows which entries were rejected, so the outcomes in a copied directory are unknown unless a call failed.
+
 examples:
   manage.py raft log                                     the last 50 entries
   manage.py raft log --from 1200 --limit 200             200 entries, starting at index 1200
@@ -32,7 +36,7 @@ from django.utils.dateparse import parse_datetime
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
-from raftlog.operations.inspection.read_log import Matches, Reader, columns_of, open_source
+from raftlog.operations.inspection.read_log import Matches, Reader, columns_of, open_source, rejections_of
 from raftlog.utils import clock
 
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
@@ -51,7 +55,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--since", metavar="TIME", help="earliest log time, such as 2026-03-01T12:00:00")
     parser.add_argument("--until", metavar="TIME", help="latest log time")
     parser.add_argument("--grep", metavar="REGEX", help="only entries whose output line matches")
-    parser.add_argument("--no-arguments", action="store_true", help="hide arguments, row values and SQL text")
+    parser.add_argument("--no-arguments", action="store_true", help="hide arguments, actors, row values and SQL text")
     parser.add_argument("--follow", action="store_true", help="keep printing new entries")
     parser.add_argument("--node", metavar="ID", help="read from this member")
     parser.add_argument("--data-dir", metavar="PATH", help="read from this data directory")
@@ -66,15 +70,15 @@ def run(options: dict[str, Any], output: Output) -> None:
         columns_of(settings.database) as columns,
     ):
         visible = NO_VALUES if options["no_arguments"] else ALL_VALUES
-        show(Reader(source, columns, visible), matches, options, output)
+        show(Reader(source, columns, visible, rejections_of(settings, source)), matches, options, output)
 
 
 def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Output) -> None:
     source, limit = reader.source, max(1, options["limit"])
     first = max(options["first"] or 1, source.first_index)
     last = min(options["last"] or source.last_index, source.last_index)
-    if options["follow"] and source.commit_index is not None:
-        last = min(last, source.commit_index)
+    if options["follow"]:
+        last = min(last, last_to_follow(reader, options))
     if options["first"] is None:
         for entry in reversed(reader.newest(matches, first, last, limit)[0][:limit]):
             show_entry(entry, output)
@@ -89,11 +93,18 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
     while options["follow"]:
         clock.sleep(FOLLOW_INTERVAL)
         source.refresh()
-        end = source.last_index if source.commit_index is None else min(source.commit_index, source.last_index)
-        for entry in reader.entries(max(last + 1, source.first_index), end):
+        for entry in reader.entries(max(last + 1, source.first_index), last_to_follow(reader, options)):
             last = entry["index"]
             if matches(entry):
                 show_entry(entry, output)
+
+
+def last_to_follow(reader: Reader, options: dict[str, Any]) -> int:
+    """Return the last index that is committed. In this host's own log, it must also have an outcome."""
+    source = reader.source
+    last = source.last_index if source.commit_index is None else min(source.commit_index, source.last_index)
+    known = None if options["node"] else reader.rejections(0, 0)
+    return last if known is None else min(last, known.applied_index)
 
 
 def show_entry(entry: dict[str, Any], output: Output) -> None:

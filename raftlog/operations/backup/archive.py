@@ -16,7 +16,7 @@ from zlib import crc32
 import msgspec
 
 from raftlog.exceptions import InvalidEntry
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.store import BackupError, BackupStore, StoredPiece
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 
@@ -54,4 +54,17 @@ def read_piece(file: BinaryIO, name: str, keys: Sequence[bytes] | None) -> Piece
             batch.check()
     except (msgspec.DecodeError, InvalidEntry) as error:
         raise BackupError(f"{name} is from another version of raftlog: restore with that version ({error})") from error
+    return piece
+
+
+def read_stored_piece(store: BackupStore, stored: StoredPiece, keys: Sequence[bytes] | None) -> Piece:
+    """Raises BackupError, WrongSignature. A signature does not cover the name, by which pieces are chosen."""
+    with store.opened(stored.name) as file:
+        piece = read_piece(file, stored.name, keys)
+    first_index, last_index = piece.batches[0].first_index, piece.batches[-1].last_index
+    if (first_index, last_index) != (stored.first_index, stored.last_index):
+        raise BackupError(
+            f"{stored.name} contains the entries {first_index}-{last_index}, so it was renamed or overwritten with "
+            f"another file. Use another copy of it, or stop before it with --to-index {stored.first_index - 1}"
+        )
     return piece

@@ -23,7 +23,7 @@ from django.conf import settings as django_settings
 
 from raftlog.apply import features
 from raftlog.conf import Settings
-from raftlog.operations.backup.archive import Piece, read_piece
+from raftlog.operations.backup.archive import read_stored_piece
 from raftlog.operations.backup.empty import keep_database, move_directory, now_stamp
 from raftlog.operations.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.operations.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
@@ -121,21 +121,8 @@ def choose_pieces(store: BackupStore, snapshot_index: int, goal: Goal, keys: Key
 
 def _reaches(store: BackupStore, piece: StoredPiece, goal: Goal, keys: Keys) -> bool:
     """Whether the goal is a time within this piece."""
-    last = _read(store, piece, keys).batches[-1]
+    last = read_stored_piece(store, piece, keys).batches[-1]
     return goal.time is not None and last.runs[-1].log_time > goal.time
-
-
-def _read(store: BackupStore, stored: StoredPiece, keys: Keys) -> Piece:
-    """Raises BackupError, WrongSignature. A signature does not cover the name, by which pieces are chosen."""
-    with store.opened(stored.name) as file:
-        piece = read_piece(file, stored.name, keys)
-    first_index, last_index = piece.batches[0].first_index, piece.batches[-1].last_index
-    if (first_index, last_index) != (stored.first_index, stored.last_index):
-        raise BackupError(
-            f"{stored.name} contains the entries {first_index}-{last_index}, so it was renamed or overwritten with "
-            f"another file. Use another copy of it, or stop before it with --to-index {stored.first_index - 1}"
-        )
-    return piece
 
 
 def fetch_snapshot(store: BackupStore, stored: StoredSnapshot, path: Path, on_progress: Progress) -> None:
@@ -155,7 +142,7 @@ def archived_entries(
     """The entries after the snapshot up to the goal. Raises BackupError, WrongSignature."""
     last_index, last_term = snapshot.index, snapshot.term
     for stored in pieces:
-        name, piece = stored.name, _read(store, stored, keys)
+        name, piece = stored.name, read_stored_piece(store, stored, keys)
         if piece.cluster_id != snapshot.cluster_id:
             raise BackupError(
                 f"{name} belongs to cluster {piece.cluster_id}, but the backup belongs to {snapshot.cluster_id}: keep "

@@ -20,6 +20,7 @@ from raftlog.conf import load_settings
 # The cache may hold sessions.
 SECRET: Final = re.compile(r"session|passw|passphrase|secret|token|credential|cookie|cache|api_?key|private_?key", re.I)
 _POSITION: Final = re.compile(r"(column|key) \d+")  # the name of a value whose column is not known
+_PLACEHOLDER: Final = re.compile(r"hidden [0-9a-f]{8}")
 _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 
@@ -29,6 +30,11 @@ def hide(value: Any) -> Any:
         return None
     digest = blake2b(repr(value).encode(), key=load_settings().secret_keys[0][:64], digest_size=4)
     return f"hidden {digest.hexdigest()}"
+
+
+def is_hidden(value: Any) -> bool:
+    """Whether a value is a placeholder of hide()."""
+    return isinstance(value, str) and _PLACEHOLDER.fullmatch(value) is not None
 
 
 def without_secrets(table: str, values: Mapping[str, Any]) -> dict[str, Any]:

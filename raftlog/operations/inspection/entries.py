@@ -20,6 +20,7 @@ from raftlog.apply.metadata.sessions import program_of
 from raftlog.apply.transactions.write_set import (
     SKIPPED,
     Abort,
+    Actor,
     Addition,
     CallGroup,
     CallRecord,
@@ -40,6 +41,7 @@ from raftlog.apply.transactions.write_set import (
     UpkeepStatement,
     VirtualWrite,
     WriteSet,
+    actor_of,
     decode_write_set,
 )
 from raftlog.commands import codec
@@ -64,6 +66,12 @@ KIND_NAMES: Final = {
     kinds.TIME_SET_BACK: "time set back",
     kinds.FEATURE_VERSION: "feature version",
 }
+# The outcomes of calls and transactions. Only a database knows the last three (read_log.py).
+SUCCEEDED: Final = "succeeded"
+FAILED: Final = "failed"  # the command raised an exception
+REJECTED: Final = "rejected"  # the entry is committed, but took no effect
+PENDING: Final = "pending"  # this host has not applied the entry yet
+UNKNOWN: Final = "unknown"  # this host's database cannot tell whether the entry was rejected
 SHOWN: Final = 60  # characters of a value in a line
 # The words that say what kind of statement it is. Anything after them may be a value.
 _KEYWORDS: Final = re.compile(
@@ -76,7 +84,7 @@ _KEYWORDS: Final = re.compile(
 class Visibility(NamedTuple):
     """Which of the application's values a description includes (rule: secrets)."""
 
-    arguments: bool  # those of commands, as well as idempotency keys and the names of files and notification channels
+    arguments: bool  # those of commands, as well as actors, idempotency keys, and the names of files and channels
     statements: bool  # the text of SQL statements
     rows_of: Callable[[str], bool]  # whether the keys and values of this table are included
 
@@ -102,11 +110,15 @@ def describe(batch: EntryBatch, columns_of: ColumnsOf, visible: Visibility) -> I
     for count, term, log_time in batch.runs:
         start = index - batch.first_index
         for payload in batch.payloads[start : start + count]:
-            moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
-            when = {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
+            when = describe_position(index, term, log_time)
             for item in describe_entry(index, payload, columns_of, visible):
                 yield when | item
             index += 1
+
+
+def describe_position(index: int, term: int, log_time: int) -> dict[str, Any]:
+    moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
+    return {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
 
 
 def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> list[dict[str, Any]]:
@@ -125,7 +137,7 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: V
                 calls := _calls(entry, write_set, write_set.group, columns_of, visible)
             ):
                 return calls
-            entry |= _write_set(write_set, columns_of, visible)
+            entry |= _actor(write_set.actor, visible) | _write_set(write_set, columns_of, visible)
         elif kind == kinds.FILE:
             change = decode_change(memoryview(payload)[HEADER_BYTES:])
             name = change.name.decode(errors="replace") if visible.arguments else None
@@ -175,7 +187,10 @@ def _calls(
             "call": position,
             "command": call.name,
             "bytes": entry["bytes"] // len(calls),
+            "scheduled": call.is_scheduled,
+            "repeat": call.is_repeat,
         }
+        item |= _actor(actor_of(call), visible)
         item |= {"session": header.session.hex(), "sequence": header.sequence}
         item["worker"] = {"session": entry["session"], "sequence": entry["sequence"], "term": group.term}
         own = msgspec.structs.replace(write_set, steps=steps_of.get(position, []))
@@ -183,6 +198,10 @@ def _calls(
             own.fragments = None
         items.append(item | _arguments(call, visible) | _outcome(call, visible) | _write_set(own, columns_of, visible))
     return items
+
+
+def _actor(actor: Actor | None, visible: Visibility) -> dict[str, Any]:
+    return {"actor": msgspec.structs.asdict(actor) if actor is not None and visible.arguments else None}
 
 
 def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
@@ -199,9 +218,10 @@ def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
 def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
     if call.status != APPLIED:
         failure = read_failure(call.result)
-        return {"outcome": "raised", "exception": failure.name, "message": failure.text if visible.arguments else None}
+        message, traceback = (failure.text, failure.traceback) if visible.arguments else (None, None)
+        return {"outcome": FAILED, "exception": failure.name, "message": message, "traceback": traceback}
     value = codec.decode(call.result) if visible.arguments else None
-    return {"outcome": "returned", "result": value.value if isinstance(value, codec.TypedResult) else value}
+    return {"outcome": SUCCEEDED, "result": value.value if isinstance(value, codec.TypedResult) else value}
 
 
 def _write_set(write_set: WriteSet, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
@@ -307,13 +327,25 @@ def plain(value: Any) -> Any:
 
 
 def line_of(entry: dict[str, Any]) -> str:
-    """One line that says what the entry does."""
+    """One line that says what the entry does, who has made it, and why it was rejected."""
+    notes = ["scheduled"] if entry.get("scheduled") else []
+    if entry.get("actor") and entry["actor"]["user"]:
+        notes.append(f"user {shorten(entry['actor']['user'])}")
+    if entry.get("repeat"):
+        notes.append("not run again, because its idempotency key had a result")
+    if entry.get("outcome") == REJECTED:
+        notes.append(f"rejected: {entry['reason']}")
+    return "".join([*(f"[{note}] " for note in notes), summary_of(entry)])
+
+
+def summary_of(entry: dict[str, Any]) -> str:
+    """Like line_of(), with only what the entry does."""
     if "undecodable" in entry:
         return f"cannot be decoded: {entry['undecodable']}"
     if "command" in entry:
         return _call_line(entry)
     if "changes" in entry:
-        return "; ".join(map(_change_line, entry["changes"])) or "changes nothing"
+        return "; ".join(map(change_line, entry["changes"])) or "changes nothing"
     if "feature_version" in entry:
         return f"raised to {entry['feature_version']}"
     if file := entry.get("file"):
@@ -330,16 +362,14 @@ def _call_line(call: dict[str, Any]) -> str:
     """For example "shop.buy item_id=3 -> 17; insert shop_order id=17 item_id=3"."""
     given = call["arguments"]
     words = [call["command"], "…" if given is None else _pairs(given)]
-    if call.get("term", call["worker"]["term"]) != call["worker"]["term"]:
-        return " ".join(filter(None, [*words, "was rolled back, because the leader had changed"]))
-    if call["outcome"] == "raised":
+    if "exception" in call:
         words.append(f"raised {call['exception']}")
     elif call["result"] is not None:
         words.append(f"-> {shorten(call['result'])}")
-    return "; ".join([" ".join(filter(None, words)), *map(_change_line, call["changes"])])
+    return "; ".join([" ".join(filter(None, words)), *map(change_line, call["changes"])])
 
 
-def _change_line(change: dict[str, Any]) -> str:
+def change_line(change: dict[str, Any]) -> str:
     operation = change["operation"]
     if operation == "statement":
         return " ".join(change["sql"].split())

@@ -5,32 +5,52 @@ A source may only be used by the thread that created it.
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import itertools
+import math
 import os
-import sys
 from collections.abc import Callable, Iterator
 from functools import cache
-from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 
+from raftlog.apply.batch import Entry
+from raftlog.apply.batch import entries as batch_entries
+from raftlog.apply.metadata.rejections import Rejections, read_rejections
 from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.operations.ask import connect, fetch_status
-from raftlog.operations.inspection.entries import Columns, ColumnsOf, Visibility, describe
-from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.operations.inspection.entries import (
+    FAILED,
+    PENDING,
+    REJECTED,
+    SUCCEEDED,
+    UNKNOWN,
+    Columns,
+    ColumnsOf,
+    Visibility,
+    describe_entry,
+    describe_position,
+)
+from raftlog.raft.consensus.entries import WRITE_SET_KINDS, EntryBatch
 from raftlog.raft.log import open_for_reading
+from raftlog.utils import clock, staleness
 
 WINDOW: Final = 2_000  # the most entries scanned at a time, working backwards from the end
+WINDOW_BYTES: Final = 8 << 20  # likewise, unless it is a single entry
 READ_BYTES: Final = 1 << 20
 TIMEOUT: Final = 10.0  # seconds for one answer
 
 Matches = Callable[[dict[str, Any]], bool]
+# A quick test of a payload, given whether its entry was rejected. It is true for every entry that has a match.
+MayMatch = Callable[[bytes, bool], bool]
+# (first index, last index) -> what a database knows about these entries of the log, or None if it knows nothing.
+RejectionsOf = Callable[[int, int], Rejections | None]
 
 
 class DirectorySource:
@@ -92,57 +112,134 @@ class NodeSource:
 LogSource = DirectorySource | NodeSource
 
 
-class Reader:
-    """The decoded entries of one source."""
+def agrees_with(source: LogSource, index: int, term: int) -> bool:
+    """Whether all entries that the log has up to `index` precede the entry with this term (Log Matching, §5.3)."""
+    if index < source.first_index:
+        return True
+    batch = source.read(index, index)
+    return batch is not None and batch.first_index == index and batch.term_at(index) == term
 
-    def __init__(self, source: LogSource, columns: ColumnsOf, visible: Visibility) -> None:
+
+class Reader:
+    """The decoded entries of one source, with their outcomes."""
+
+    def __init__(
+        self,
+        source: LogSource,
+        columns: ColumnsOf,
+        visible: Visibility,
+        rejections: RejectionsOf = lambda first, last: None,
+    ) -> None:
         self.source = source
+        self.rejections = rejections
         self._columns = columns
         self._visible = visible
 
     def entries(self, first: int, last: int) -> Iterator[dict[str, Any]]:
         """The entries from `first` to `last`, in order. They may end early if the log does not hold them all."""
-        index = first
-        while index <= last:
-            batch = self.source.read(index, last)
-            if batch is None or not len(batch):
-                return
-            committed = self.source.commit_index
-            for entry in describe(batch, self._columns, self._visible):
-                entry["committed"] = None if committed is None else entry["index"] <= committed
-                yield entry
-            index = batch.last_index + 1
+        for batch in self._batches(first, last):
+            known = self.rejections(batch.first_index, batch.last_index)
+            for entry in batch_entries(batch):
+                yield from self.describe(entry, known)
 
     def newest(
-        self, matches: Matches, first: int, last: int, limit: int, max_bytes: int = sys.maxsize
+        self,
+        matches: Matches,
+        first: int,
+        last: int,
+        limit: int,
+        may_match: MayMatch = lambda payload, is_rejected: True,
+        seconds: float = math.inf,
     ) -> tuple[list[dict[str, Any]], int]:
         """Return up to `limit` matching entries, newest first, and the lowest index that was searched.
 
-        A window is read from its oldest entry, so it starts small and grows as entry sizes allow. One that turns out
-        too large is retried in smaller pieces. At least one entry is read, so that every page makes progress. The calls
-        of one entry are never divided between pages, so there may be a few more than `limit`.
+        The search ends after about `seconds`, but at least one entry is read, so that every page makes progress. The
+        calls of one entry are never divided between pages, so there may be a few more than `limit`.
         """
         found: list[dict[str, Any]] = []
-        window, left = 1, max_bytes
-        while last >= first and left > 0:
+        deadline = clock.monotonic() + seconds
+        for batch in self._batches_backwards(first, last):
+            known = self.rejections(batch.first_index, batch.last_index)
+            reasons = known.reasons if known is not None else {}
+            run_ends = list(itertools.accumulate(run.count for run in batch.runs))
+            for position in reversed(range(len(batch))):
+                index, payload = batch.first_index + position, batch.payloads[position]
+                if may_match(payload, index in reasons):
+                    run = batch.runs[bisect.bisect_right(run_ends, position)]
+                    items = self.describe(Entry(index, run.term, run.log_time, payload), known)
+                    found += filter(matches, reversed(items))
+                    if len(found) >= limit or clock.monotonic() > deadline:
+                        return found, index
+            if clock.monotonic() > deadline:
+                return found, batch.first_index
+        return found, first
+
+    def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
+        """Return the items of one entry."""
+        committed = self.source.commit_index
+        position = describe_position(entry.index, entry.term, entry.log_time)
+        position["committed"] = None if committed is None else entry.index <= committed
+        items = [position | item for item in describe_entry(entry.index, entry.payload, self._columns, self._visible)]
+        return [item | _outcome(item, known) for item in items] if entry.payload[0] in WRITE_SET_KINDS else items
+
+    def _batches(self, first: int, last: int) -> Iterator[EntryBatch]:
+        while first <= last and (batch := self.source.read(first, last)):
+            yield batch
+            first = batch.last_index + 1
+
+    def _batches_backwards(self, first: int, last: int) -> Iterator[EntryBatch]:
+        """A window is read from its oldest entry, so it starts small and grows as entry sizes allow."""
+        window = 1
+        while last >= first:
             begin = max(first, last - window + 1)
-            entries, size = [], 0
-            for entry in self.entries(begin, last):
-                entries.append(entry)
-                size += entry["bytes"]
-                if size > left and window > 1:
+            batches, size = [], 0
+            for batch in self._batches(begin, last):
+                batches.append(batch)
+                size += batch.payload_bytes
+                if size > WINDOW_BYTES:
                     break
-            if size > left and window > 1:
+            if size > WINDOW_BYTES and window > 1:
                 window = max(window // 8, 1)
                 continue
-            for index, items in itertools.groupby(filter(matches, reversed(entries)), itemgetter("index")):
-                found += items
-                if len(found) >= limit:
-                    return found, index
-            left -= size
-            last = begin - 1
-            window = min(WINDOW, window * 4, max(1, left * len(entries) // max(size, 1)))
-        return found, last + 1
+            yield from reversed(batches)
+            fitting = WINDOW_BYTES // 2 * (last - begin + 1) // max(size, 1)
+            last, window = begin - 1, min(WINDOW, window * 4, max(fitting, 1))
+
+
+def _outcome(item: dict[str, Any], known: Rejections | None) -> dict[str, Any]:
+    """Return the outcome of a call or a transaction, which is the one in its entry only if that has taken effect."""
+    index = item["index"]
+    if item["committed"] is False or (known is not None and index > known.applied_index):
+        return {"outcome": PENDING}
+    if known is not None and index in known.reasons:
+        return {"outcome": REJECTED, "reason": known.reasons[index]}
+    if "worker" in item and item["worker"]["term"] != item["term"]:  # the entry itself shows this
+        return {"outcome": REJECTED, "reason": "stale group"}
+    if known is not None and known.covers(index, has_calls="worker" in item):
+        return {"outcome": item.get("outcome", SUCCEEDED)}
+    return {"outcome": FAILED if "exception" in item else UNKNOWN}
+
+
+def rejections_of(settings: Settings, source: LogSource) -> RejectionsOf:
+    """Return a function that asks this host's database, unless that is unusable or has applied another log."""
+
+    def read(first: int, last: int) -> Rejections | None:
+        connection = connections[settings.database]
+        try:
+            port_of(connection)
+            if connection.vendor == "sqlite" and not os.path.exists(connection.settings_dict["NAME"]):
+                return None  # connecting would create it
+            with staleness.local_reads():
+                return read_rejections(connection, first, last)
+        except (DatabaseError, ImproperlyConfigured, RaftlogError):  # a log can be read without its database
+            return None
+
+    if isinstance(source, DirectorySource):  # it does not say which of its entries are committed
+        is_own = os.path.realpath(source.name) == os.path.realpath(settings.data_dir)
+        known = read(0, 0) if is_own else None
+        if known is None or not agrees_with(source, known.applied_index, known.applied_term):
+            return lambda first, last: None
+    return read
 
 
 def open_source(settings: Settings, node_id: str | None, directory: str | None) -> LogSource:

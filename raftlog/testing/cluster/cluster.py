@@ -29,6 +29,7 @@ from raftlog.client.propose import limits, proposing_to
 from raftlog.commands.hooks import hook_threads
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.exceptions import NodeUnavailable
+from raftlog.operations.inspection.logged_calls import log_directory_replaced
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
@@ -87,6 +88,7 @@ class Cluster:
                 node.start()
             proposer: Any = OfThisThread(lambda: self._node_here().server)
             entering.enter_context(proposing_to(proposer))
+            entering.enter_context(log_directory_replaced(lambda: directory / self._node_here().name))
             self.wait_applied(timeout=START_TIMEOUT)
             self._entered = entering.pop_all()
         return self

@@ -10,11 +10,14 @@ from django.core.management import CommandError, call_command
 from django.test import override_settings
 from django.utils import timezone
 
+from raftlog import Actor
 from raftlog.commands import codec
+from raftlog.commands.failures import encode_failure
 from raftlog.management.raft.log import parse_time
 from raftlog.operations.inspection import read_log
 from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
 from raftlog.raft.log import open_storage
+from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from tests.apply.log import group_of
 
@@ -64,8 +67,12 @@ def shown(*arguments):
     return output.getvalue().splitlines()
 
 
+def json_shown(*arguments):
+    return [json.loads(line) for line in shown("--json", *arguments)]
+
+
 def indices(*arguments):
-    return [json.loads(line)["index"] for line in shown("--json", *arguments)]
+    return [entry["index"] for entry in json_shown(*arguments)]
 
 
 def test_raft_log_shows_the_newest_entries_of_a_directory(directory):
@@ -73,6 +80,15 @@ def test_raft_log_shows_the_newest_entries_of_a_directory(directory):
     assert len(indices()) == 30
     lines = shown("--limit", "1")
     assert lines == ["       30     2  2026-01-01T00:00:30.000  command       shop.sell item=30"]
+
+
+def test_without_the_database_only_a_failure_or_a_stale_term_is_a_known_outcome(directory):
+    call = client_payload(COMMAND, SESSION, 1, 0, codec.encode_command("shop.buy", {}, actor=Actor("7")))
+    payloads = [group_of(call, term=2), group_of(call, FAILED, encode_failure(KeyError()), term=2), group_of(call)]
+    directory.log.append(EntryBatch(31, [Run(3, 2, START + 31 * SECOND)], payloads))
+    directory.log.sync()
+    assert [entry["outcome"] for entry in json_shown("--from", "31")] == ["unknown", "failed", "rejected"]
+    assert shown()[-1].endswith("[user '7'] [rejected: stale group] shop.buy")
 
 
 def test_a_page_names_the_command_for_the_next_one(directory):

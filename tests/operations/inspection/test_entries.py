@@ -109,9 +109,9 @@ def test_each_call_of_a_group_is_an_item_with_its_own_outcome_and_rows():
     payload = client(TRANSACTION, encode_write_set(write_set))
     items = list(describe(EntryBatch(7, [Run(1, 3, TIME)], [payload]), columns_of, ALL_VALUES))
     assert [(item["index"], item["sequence"], item["outcome"]) for item in items] == [
-        (7, 1, "returned"),
-        (7, 2, "raised"),
-        (7, 4, "returned"),
+        (7, 1, "succeeded"),
+        (7, 2, "failed"),
+        (7, 4, "succeeded"),
     ]
     assert [[change["values"]["id"] for change in item["changes"]] for item in items] == [[7], [], [8]]
     assert (items[0]["result"], items[1]["exception"]) == (7, "KeyError")

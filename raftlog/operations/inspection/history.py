@@ -1,0 +1,211 @@
+"""`history()` yields the calls of commands that have taken effect or failed, from the archive and this host's log.
+
+A call in the log has not necessarily happened. Its entry may be uncommitted or rejected (rule: rejected entries), the
+worker may have skipped it, or it may have got the recorded result of its idempotency key. None of those is reported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Literal
+
+import msgspec
+from django.db import connections
+from django.utils import timezone
+
+from raftlog.apply.metadata.rejections import read_rejections
+from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, actor_of
+from raftlog.client import propose
+from raftlog.client.reads import linearizable
+from raftlog.commands import codec
+from raftlog.commands.failures import decode_failure
+from raftlog.commands.registry import CommandFunction, decode_result, registry
+from raftlog.conf import load_settings
+from raftlog.exceptions import HistoryUnavailable
+from raftlog.raft.server.ports import APPLIED
+from raftlog.utils import staleness
+
+_EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+_NEWEST: Final = 2**62  # an index beyond every entry
+
+Since = int | datetime.datetime | Sequence[int] | None
+Position = tuple[int, int]  # the index of an entry, and the number of a call in it
+LoggedCall = tuple[Position, int, CallRecord]  # with its log time
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class RecordedCall:
+    """One call of a command, as `history()` yields it.
+
+    Attributes:
+        index: The index of its entry, which calls that have committed together share.
+        position: The index and the call's number in that entry. Pass it as `since` to resume after this call.
+        time: The cluster's time when its entry was written, in UTC. It may be a little later than `context.now`.
+        command: The name of the command.
+        actor: Who made the call, or None.
+        arguments: The arguments that the caller gave, without defaults. They have their annotated types if the command
+            still accepts them. Otherwise an Enum member is its value, and a dataclass is a dict.
+        outcome: `"succeeded"`, or `"failed"` if the call raised an exception and so changed nothing.
+        result: What the function returned, or None if it failed.
+        error: The exception that `propose()` raised for a failed call, or None.
+        scheduled: Whether it ran as a scheduled call.
+    """
+
+    index: int
+    position: tuple[int, int]
+    time: datetime.datetime
+    command: str
+    actor: Actor | None
+    arguments: dict[str, Any]
+    outcome: Literal["succeeded", "failed"]
+    result: Any
+    error: Exception | None
+    scheduled: bool
+
+
+class History(Iterator[RecordedCall]):
+    """The iterator that `history()` returns. Use it from the thread that created it.
+
+    Attributes:
+        last_index: The index at which it ends. Once you have processed all calls, save this as the next `since`, so
+            that your position stays in the log even if your commands are rare.
+    """
+
+    def __init__(self, calls: Iterator[LoggedCall], after: Position, names: frozenset[str], last_index: int) -> None:
+        self.last_index = last_index
+        self._calls = calls
+        self._after = after
+        self._names = names
+        self._error: BaseException | None = None
+
+    def __next__(self) -> RecordedCall:
+        if self._error is not None:  # a generator that has raised looks as if it had reached the end
+            raise self._error
+        try:
+            for position, log_time, call in self._calls:
+                if position > self._after and _has_happened(call, self._names):
+                    return _recorded(position, log_time, call)
+        except BaseException as error:
+            self._error = error
+            raise
+        raise StopIteration
+
+
+def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ()) -> History:
+    """Iterate over the calls of commands in log order, each exactly once.
+
+    ```python
+    for call in raftlog.history(since=saved, commands=[buy, refund]):
+        ...
+        saved = call.position
+    ```
+
+    It works on any host. It reads that host's log, and the archive for entries that the log no longer has. It covers
+    every call that had committed when you called it, and then ends.
+
+    Args:
+        since (int | tuple[int, int] | datetime | None): Where to start: after the entry with this index, after the call
+            with this `position` (a tuple or a list), or at this time. The default is the beginning of the cluster, and
+            None is the oldest entry that is still kept. A naive datetime is in the current time zone.
+        commands: Report only these commands, given as functions or by name. By default, all are reported.
+
+    Returns:
+        An iterator of `RecordedCall`.
+
+    Raises:
+        HistoryUnavailable: The entries from `since` on are no longer all kept, or `since` is beyond the end of the log.
+            Iterating raises it too, if entries are missing further on.
+        ReadNotConfirmed: This host cannot confirm that it is up to date.
+        InsideTransaction: Called inside `atomic()`. You may open transactions while you iterate.
+        TypeError: `since` has another type, or `commands` is a string.
+    """
+    if isinstance(commands, str):
+        raise TypeError(f"commands is the string {commands!r}; pass a list, such as [{commands!r}]")
+    names = frozenset(each if isinstance(each, str) else each.name for each in commands)
+    if isinstance(since, datetime.datetime) and timezone.is_naive(since):
+        since = timezone.make_aware(since)
+    after = _position_of(since)
+    if (inline := propose.inline_proposer()) is not None:
+        return _inline_history(inline.logged_calls(), since, after, names)
+
+    # Imported late, because the archive needs raftlog's models, and this module is imported before apps are ready.
+    from raftlog.operations.inspection.logged_calls import logged_calls
+
+    settings = load_settings()
+    with linearizable(), staleness.local_reads():
+        rejections = read_rejections(connections[settings.database], after[0], _NEWEST, only_calls=True)
+    if after[0] > rejections.applied_index:
+        raise HistoryUnavailable(
+            f"since is at entry {after[0]}, but the log ends at {rejections.applied_index}. If the cluster has been "
+            "restored to an earlier time, rebuild what you have derived from the history"
+        )
+    first_index = after[0] + 1 if isinstance(since, int) else after[0]
+    start = since if since is None or isinstance(since, datetime.datetime) else first_index
+    calls = logged_calls(settings, rejections, start, lambda call: _has_happened(call, names))
+    next(calls)  # raises if the start is not kept
+    return History(filter(None, calls), after, names, rejections.applied_index)
+
+
+def _position_of(since: Since) -> Position:
+    """Return the position after which calls are reported."""
+    if since is None or isinstance(since, datetime.datetime):
+        return 0, 0
+    if isinstance(since, int):
+        return since, _NEWEST
+    if isinstance(since, list | tuple) and [type(each) for each in since] == [int, int]:
+        return since[0], since[1]
+    raise TypeError(f"since is {since!r}; pass an index, the position of a call, a datetime or None")
+
+
+def _inline_history(calls: list[LoggedCall], since: Since, after: Position, names: frozenset[str]) -> History:
+    last_index = max((index for (index, _), _, _ in calls), default=after[0])
+    if isinstance(since, datetime.datetime):
+        calls = [(position, log_time, call) for position, log_time, call in calls if _time_of(log_time) >= since]
+    return History(iter(calls), after, names, last_index)
+
+
+def _has_happened(call: CallRecord, names: frozenset[str]) -> bool:
+    return call.status != SKIPPED and not call.is_repeat and (not names or call.name in names)
+
+
+def _time_of(log_time: int) -> datetime.datetime:
+    return _EPOCH + datetime.timedelta(microseconds=log_time)
+
+
+def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCall:
+    has_succeeded = call.status == APPLIED
+    return RecordedCall(
+        index=position[0],
+        position=position,
+        time=_time_of(log_time),
+        command=call.name,
+        actor=actor_of(call),
+        arguments=_arguments(call),
+        outcome="succeeded" if has_succeeded else "failed",
+        result=_result(call.result) if has_succeeded else None,
+        error=None if has_succeeded else decode_failure(call.result),
+        scheduled=call.is_scheduled,
+    )
+
+
+def _arguments(call: CallRecord) -> dict[str, Any]:
+    try:
+        arguments = codec.decode_command(call.body).arguments
+    except msgspec.DecodeError:
+        if call.status == APPLIED:
+            raise
+        return {}  # the leader could not decode the call either
+    if (command := registry.get(call.name)) is not None:
+        with contextlib.suppress(Exception):  # the signature has changed since, or the call has failed for this reason
+            return command.arguments.receive(arguments)
+    return arguments
+
+
+def _result(encoded: bytes) -> Any:
+    try:
+        return decode_result(encoded)
+    except TypeError:  # the command or its annotation has changed since
+        return codec.decode(encoded).value

@@ -1,0 +1,113 @@
+"""Reads the calls of the entries that this host has applied and not rejected, for history()."""
+
+from __future__ import annotations
+
+import contextlib
+import datetime
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+from raftlog.apply.batch import entries
+from raftlog.apply.metadata.rejections import Rejections
+from raftlog.apply.transactions.write_set import CallRecord, Fragment, Fragments, decode_outline, decode_write_set
+from raftlog.conf import Settings
+from raftlog.exceptions import HistoryUnavailable, InvalidEntry
+from raftlog.operations.ask import is_listening
+from raftlog.operations.inspection.kept_entries import FIRST_WRITE, KeptEntries
+from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
+from raftlog.raft.consensus.entries import FRAGMENT, HEADER_BYTES, WRITE_SET_KINDS
+
+FRAGMENT_WINDOW: Final = 8  # entries that are read at a time, backwards, to find a transaction's last fragments
+
+Start = int | datetime.datetime | None  # the first index, the earliest time, or the oldest entry that is kept
+IsWanted = Callable[[CallRecord], bool]
+
+_directory_finders: Final[list[Callable[[], Path]]] = []  # see log_directory_replaced()
+
+
+@contextlib.contextmanager
+def log_directory_replaced(find: Callable[[], Path]) -> Iterator[None]:
+    """For an in-process test cluster: `find` returns the data directory of the calling thread's host."""
+    _directory_finders.append(find)
+    try:
+        yield
+    finally:
+        _directory_finders.remove(find)
+
+
+def _open_log(settings: Settings) -> LogSource:
+    if _directory_finders:
+        return DirectorySource(_directory_finders[-1]())
+    return NodeSource(settings) if is_listening(settings) else DirectorySource(settings.data_dir)
+
+
+def logged_calls(
+    settings: Settings, rejections: Rejections, start: Start, is_wanted: IsWanted
+) -> Iterator[tuple[tuple[int, int], int, CallRecord] | None]:
+    """Yield None once the start has been found, and then the position, log time and record of each call.
+
+    A large call has its arguments only if it `is_wanted`. Raises the errors of KeptEntries, and InvalidEntry.
+    """
+    last = rejections.applied_index
+    with contextlib.closing(_open_log(settings)) as source:
+        kept = KeptEntries(settings, source, rejections.cluster_id, last, rejections.applied_term)
+        first = _first_index(kept, start)
+        next(kept.batches(first, min(first, last)), None)
+        yield None
+        for batch in kept.batches(first, last):
+            for entry in entries(batch):
+                if entry.payload[0] in WRITE_SET_KINDS and entry.index not in rejections.reasons:
+                    for number, call in enumerate(_calls_of(kept, entry.index, entry.payload, is_wanted)):
+                        yield (entry.index, number), entry.log_time, call
+
+
+def _first_index(kept: KeptEntries, start: Start) -> int:
+    if start is None:
+        return kept.first_index()
+    return kept.index_at(start) if isinstance(start, datetime.datetime) else max(start, FIRST_WRITE)
+
+
+def _calls_of(kept: KeptEntries, index: int, payload: bytes, is_wanted: IsWanted) -> list[CallRecord]:
+    outline = decode_outline(payload)
+    if outline is None:
+        raise InvalidEntry(f"entry {index} cannot be decoded: install the version of raftlog that the nodes run")
+    if outline.group is None:
+        return []
+    calls = outline.group.calls
+    if outline.fragments is not None and any(not call.body and is_wanted(call) for call in calls):
+        return _calls_in_fragments(kept, index, outline.fragments)
+    return calls
+
+
+def _calls_in_fragments(kept: KeptEntries, index: int, fragments: Fragments) -> list[CallRecord]:
+    """Return the calls with their large arguments, which only the last part of their transaction has."""
+    pieces: dict[int, bytes] = {}
+    oldest = kept.first_index()
+    for last in range(index - 1, oldest - 1, -FRAGMENT_WINDOW):
+        for batch in kept.batches(max(last - FRAGMENT_WINDOW + 1, oldest), last):
+            for step in _fragments_in(batch.payloads):
+                if (step.stream, step.part) == (fragments.stream, fragments.parts):
+                    pieces[step.start] = step.data
+        # A late copy of a piece may follow later pieces, so only decoding shows that none is missing.
+        if 0 in pieces and (calls := _decode_pieces(pieces)) is not None:
+            return calls
+    raise HistoryUnavailable(f"the fragments of entry {index} are no longer kept. Start after it, with since={index}")
+
+
+def _fragments_in(payloads: list[bytes]) -> Iterator[Fragment]:
+    for payload in payloads:
+        if payload[0] == FRAGMENT:
+            with contextlib.suppress(InvalidEntry):
+                yield from (step for step in decode_write_set(payload[HEADER_BYTES:]).steps if type(step) is Fragment)
+
+
+def _decode_pieces(pieces: dict[int, bytes]) -> list[CallRecord] | None:
+    data = bytearray()
+    while pieces.get(len(data)):
+        data += pieces[len(data)]
+    try:
+        group = decode_write_set(bytes(data)).group
+    except InvalidEntry:
+        return None
+    return group.calls if group is not None else None
