@@ -20,12 +20,12 @@ def despite_outage(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpR
     """Let a view find its user's session and permissions even without a leader, when these pages are needed most."""
 
     @wraps(view)
-    def wrapper(request: HttpRequest) -> HttpResponseBase:
+    def wrapper(request: HttpRequest, **parameters: Any) -> HttpResponseBase:
         from raftlog.client.reads import catch_up_if_possible
 
         catch_up_if_possible()
         with local_reads():
-            response = view(request)
+            response = view(request, **parameters)
             return response.render() if isinstance(response, SimpleTemplateResponse) else response
 
     return wrapper
@@ -37,17 +37,23 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     def get_urls(self) -> list[URLPattern]:
         patterns = []
         for page in PAGES:
-            view = despite_outage(self.admin_site.admin_view(partial(self.show, page)))
-            # With ATOMIC_REQUESTS, the history row would commit after the change, or be rolled back on failure.
-            for alias in connections:
-                view = transaction.non_atomic_requests(using=alias)(view)
-            patterns.append(
-                path("" if page is PAGES[0] else f"{page.name}/", view, name=f"raftlog_cluster_{page.name}")
-            )
+            route = "" if page is PAGES[0] else f"{page.name}/"
+            patterns.append(path(route, self._view(page), name=f"raftlog_cluster_{page.name}"))
+            if page.name == "log":
+                entry_view = self._view(page, module="log_entry")
+                patterns.append(path("log/<int:index>/", entry_view, name="raftlog_cluster_log_entry"))
         # The name under which the admin's index links to a model.
         return [*patterns, path("", patterns[0].callback, name="raftlog_cluster_changelist")]
 
-    def show(self, page: Page, request: HttpRequest) -> HttpResponseBase:
+    def _view(self, page: Page, module: str = "") -> Callable[..., HttpResponseBase]:
+        view = despite_outage(self.admin_site.admin_view(partial(self.show, page, module=module)))
+        # With ATOMIC_REQUESTS, the history row would commit after the change, or be rolled back on failure.
+        for alias in connections:
+            view = transaction.non_atomic_requests(using=alias)(view)
+        return view
+
+    def show(self, page: Page, request: HttpRequest, module: str = "", **parameters: Any) -> HttpResponseBase:
+        """Show a page, or the `module` of a page that has its tab and its permission."""
         # Imported late, because every process imports the admin and few show these pages.
         from raftlog.admin.pages import may, refuse_unless
         from raftlog.node.live import LIVE_PATH
@@ -64,10 +70,11 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         context = self.admin_site.each_context(request) | {
             "title": page.title,
             "page": page,
+            "app_name": self.opts.app_config.verbose_name,
             "tabs": [(tab, f"admin:raftlog_cluster_{tab.name}") for tab in tabs],
             "live_path": get_script_prefix().rstrip("/") + LIVE_PATH if page.live else "",
         }
-        response: HttpResponseBase = module_of(page.name).view(request, context)
+        response: HttpResponseBase = module_of(module or page.name).view(request, context, **parameters)
         return response
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:

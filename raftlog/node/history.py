@@ -1,4 +1,4 @@
-"""An in-memory record of a node's recent elections and applied entries, for the admin's Elections and Log pages."""
+"""An in-memory record of a node's recent elections and applied entries, for the admin's pages."""
 
 from __future__ import annotations
 

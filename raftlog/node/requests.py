@@ -35,6 +35,7 @@ from raftlog.operations.status import reach
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import collect
 from raftlog.raft.consensus.configuration import configuration_from_data
+from raftlog.raft.log.filesystem import SECTOR_BYTES
 from raftlog.raft.server.component import request
 
 MAX_READ_BYTES: Final = 4 << 20  # payload bytes per response; a larger entry is sent on its own
@@ -150,7 +151,8 @@ class NodeRequests:
             batch = log.slice(first, last, MAX_READ_BYTES) if first <= last else None
         if first <= last and not batch:
             with contextlib.suppress(LogCompacted, LogTruncated):
-                batch = state.log_store.read(first, last, MAX_READ_BYTES)
+                # The store decodes as many bytes as it may return, even if they are beyond `last`.
+                batch = state.log_store.read(first, last, min(MAX_READ_BYTES, (last - first + 1) * SECTOR_BYTES))
         return answer | {"batch": batch}
 
     @request("is_being_applied")

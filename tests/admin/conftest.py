@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.admin.log_pages import pages  # noqa: F401
+
 
 @pytest.fixture
 def with_admin(settings, tmp_path):

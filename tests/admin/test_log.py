@@ -1,104 +1,203 @@
-"""The page "Log" shows no secrets: neither in rows, nor in commands, nor to a search."""
+"""The page "Log" words each command and transaction and filters them, and an entry has a page of its own."""
 
-import contextlib
+import uuid
 
 import pytest
+from django.contrib.auth.models import User
+from django.http import Http404
+from msgspec.structs import replace
 
-from raftlog.apply.transactions.write_set import FORMAT, Inserts, Statement, Updates, WriteSet, encode_write_set
-from raftlog.commands import codec
-from raftlog.conf import load_settings
-from raftlog.operations.inspection.entries import ALL_VALUES, Columns
-from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
-from tests.apply.log import group_of
-from tests.management.raft.test_log import SESSION, START
+from raftlog import Actor
+from raftlog.apply.failures import Failure
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
+from raftlog.apply.transactions.write_set import Addition, Deletes, EndOfCall, Inserts, Statement, Updates
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, SCHEMA, proposal_key
+from raftlog.raft.server.ports import APPLIED
+from tests.admin.log_pages import ACCOUNT, DJANGO_SESSION, NOTE, URL, USER, call, entry, record, text_of
+from tests.management.raft.test_log import SESSION
 
-TABLES = {
-    "django_session": Columns(["session_key", "session_data", "expire_date"], [0]),
-    "auth_user": Columns(["id", "password", "username"], [0]),
-}
-SECRETS = ("key-of-a-session", "data-of-a-session", "pbkdf2$hash", "the-card", "sql-secret")
-
-
-class Source:
-    """A log with one entry."""
-
-    commit_index = None
-    first_index = last_index = 1
-
-    def __init__(self, payload):
-        self.payload = payload
-
-    def read(self, first, last):
-        return EntryBatch(1, [Run(count=1, term=1, log_time=START)], [self.payload])
+ADA, BOB = Actor("7", "request-1"), Actor("8", "request-2")
+TOKEN = uuid.UUID(int=0x4142 << 100)
+HASH = b"h" * 16
+TRACEBACK = Failure("builtins.KeyError", "'<x>'", 'Traceback\n  File "bank/commands.py", line 9\nKeyError: <x>')
 
 
-def write_set(*steps):
-    tables = [(name, b"") for name in TABLES]
-    return client_payload(
-        kind=TRANSACTION,
-        session=SESSION,
-        sequence=1,
-        acknowledged_below=0,
-        body=encode_write_set(
-            WriteSet(format=FORMAT, base=0, flags=0, tables=tables, steps=[*steps], read_tables=[], read_rows=[])
-        ),
-    )
+@pytest.fixture
+def bank(pages):
+    User.objects.create(pk=7, username="ada")
+    pages.payloads += [
+        NO_OP_PAYLOAD,
+        entry(Statement("CREATE TABLE bank_note (id)", []), kind=SCHEMA),
+        call("bank.open_account", {"name": "Émile"}, Inserts(ACCOUNT, [[300, "Émile"]]), result=300, actor=ADA),
+        entry(Updates(ACCOUNT, [1], [[300, HASH, "Zoe"], [2, HASH, "Max"]]), Deletes(NOTE, [[300, HASH]]), actor=BOB),
+        call("bank.transfer", {"amount": 2, "token_of": 1, "ids": (TOKEN,)}, result=TRACEBACK, actor=BOB),
+        entry(Addition("bank_account", '"bank_account"."id" = ?', [2], 1, {"balance": 5}, {})),
+        entry(Inserts(DJANGO_SESSION, [["key", "data"]]), actor=ADA),
+        call("raftlog_locks.renew", {}),
+        call("bank.pay_in", {}, session=bytes(16), actor=ADA),
+    ]
+    pages.rejected[6] = "conflict"
+    return pages
 
 
-LOGIN = write_set(
-    Inserts(0, [["key-of-a-session", "data-of-a-session", "2026-01-01"]]),
-    Updates(1, [1, 2], [[7, b"h" * 16, "pbkdf2$hash", "ada"]]),
-    Statement("ALTER ROLE ada PASSWORD 'sql-secret'", []),
-)
-CALL = codec.encode_command("shop.pay", {"card_token": "the-card", "item": 7})
-PAYMENT = group_of(client_payload(COMMAND, SESSION, 1, 0, CALL))
+def test_each_command_and_transaction_has_a_sentence_with_its_actor_and_outcome(bank):
+    rows = [row.removesuffix(" 18:00:00 2025-12-31") for row in bank.rows()]
+    assert rows[0] == "9 scheduled bank.pay_in() ada Succeeded"
+    assert rows[1] == "6 Changed account 2. – Rejected (conflict)"
+    assert rows[2].endswith("raised KeyError: '<x>' User 8 Failed")
+    assert rows[3:] == [
+        "4 Changed accounts 300 and 2 and deleted note 300. User 8 Succeeded",
+        "3 bank.open_account(name='Émile') returned 300 Added account 300. ada Succeeded",
+    ]
+    assert "<x>" not in bank.markup() + bank.markup("5/")
 
 
-@pytest.mark.parametrize(
-    ("payload", "shown", "knows_columns"),
-    [(LOGIN, "username='ada'", True), (LOGIN, "", False), (PAYMENT, "item=7", True)],
-)
-def test_sessions_passwords_and_tokens_are_hidden_from_the_page_and_from_its_search(
-    with_admin, payload, shown, knows_columns
-):
+def test_each_filter_selects_its_entries(bank):
+    expected = {
+        "kind=all": [9, 8, 7, 6, 5, 4, 3, 2, 1],
+        "kind=command": [9, 5, 3],
+        "kind=transaction": [6, 4],
+        "kind=schema": [2],
+        "outcome=succeeded": [9, 4, 3],
+        "outcome=failed": [5],
+        "outcome=rejected": [6],
+        "command=bank.transfer": [5],
+        "command=raftlog_locks.renew": [8],
+        "actor=8": [5, 4],
+        "actor=ada": [9, 3],
+        "actor=nobody": [],
+        "model=bank.account": [6, 4, 3],
+        "model=bank.account&object=300": [4, 3],
+        "model=bank.account&object=2": [6, 4],
+        "model=bank.note&object=2": [],
+        "model=bank.account&actor=8&before=8": [4],
+        "before=4": [4, 3],
+    }
+    assert {query: bank.indices(query) for query in expected} == expected
+
+
+@pytest.mark.parametrize("permissions", [None, ["raftlog.read_arguments", "bank.view_account", "bank.view_note"]])
+def test_the_search_finds_the_same_with_and_without_its_shortcut(bank, permissions):
+    expected = {
+        "ZOE": [4],
+        "éMILE": [3],
+        "300": [4, 3],
+        "30": [],
+        "300 open_": [3],
+        "request-2": [5, 4],
+        "bank_note": [4],
+        "keyerror": [5],
+        str(TOKEN): [5],
+    }
+    assert {text: bank.indices(f"q={text}", permissions) for text in expected} == expected
+
+
+def test_a_search_takes_text_and_no_pattern(pages):
+    """This regular expression would hold the interpreter's lock for years. The node would stand still."""
+    pages.payloads += [call("shop.note", {"text": "a" * 40 + "!"}), call("shop.note", {"text": "(A+)+$"})]
+    assert pages.indices("q=(a%2B)%2B$") == [2]
+
+
+@pytest.mark.parametrize("query", ["model=no.such", "object=3", "model=bank.account&object=x", "kind=x", "before=0"])
+def test_a_wrong_filter_is_reported(bank, query):
+    response = bank.get(f"?{query}")
+    assert (response.status_code, b"errornote" in response.content) == (400, True)
+
+
+def test_the_sidebar_keeps_the_other_filters_and_starts_at_the_newest_entry(bank):
+    markup = bank.markup("?model=bank.account&object=2&before=8")
+    assert 'href="?model=bank.account&amp;object=2&amp;outcome=failed"' in markup
+    assert 'href="?model=bank.note"' in markup
+
+
+def test_pages_follow_each_other_without_a_gap(pages):
+    pages.payloads += [call("shop.buy", {})] * 60
+    assert pages.indices() == list(range(60, 10, -1))
+    assert 'href="?before=10"' in pages.markup()
+    assert pages.indices("before=10") == list(range(10, 0, -1))
+    assert 'rel="next"' not in pages.markup("?before=10")
+
+
+def test_a_search_that_runs_out_of_time_says_where_to_continue(bank, monkeypatch):
+    monkeypatch.setattr("raftlog.admin.log.SEARCH_TIME", -1)
+    markup = bank.markup("?q=nowhere")
+    assert "Searched back to entry 9 so far" in markup
+    assert 'href="?q=nowhere&amp;before=8"' in markup
+    assert "Nothing matches" not in markup
+
+
+def test_the_page_of_a_call_has_its_arguments_result_and_rows(bank):
+    markup = bank.markup("3/")
+    for text in ("Actor ada", "Request ID request-1", "Arguments name 'Émile'", "Result 300", "Log › Entry 3"):
+        assert text in text_of(markup)
+    assert bank.rows("3/") == ["Added Account 300 name Émile All changes"]
+    for url in (
+        "/admin/bank/account/300/change/",
+        "/admin/auth/user/7/change/",
+        f"{URL}?model=bank.account&amp;object=300",
+    ):
+        assert f'href="{url}"' in markup
+    assert 'File "bank/commands.py", line 9' in text_of(bank.markup("5/"))
+
+
+def test_every_kind_of_entry_has_a_page(bank):
+    assert "No-op" in bank.markup("1/")
+    assert "CREATE TABLE bank_note" in bank.markup("2/")
+    assert bank.rows("4/")[-1] == "Deleted Note 300 – All changes"
+    assert "Nothing in this entry took effect" in bank.markup("6/")
+    for rest in ("10/", "0/", "3/?call=1"):
+        with pytest.raises(Http404):
+            bank.get(rest)
+
+
+def test_each_call_of_a_group_has_its_own_row_and_page(pages):
+    calls = [record("shop.one", {}), record("shop.two", {}), replace(record("shop.two", {}), is_repeat=True)]
+    steps = [Inserts(NOTE, [[1, "first"]]), EndOfCall(0), Inserts(NOTE, [[2, "second"]]), EndOfCall(1)]
+    pages.payloads.append(entry(*steps, calls=calls))
+    assert f'href="{URL}1/?call=1"' in pages.markup()
+    assert "Not run again" in pages.rows()[0]
+    assert pages.rows("1/") == ["Added Note 1 text first All changes"]
+    assert pages.rows("1/?call=1") == ["Added Note 2 text second All changes"]
+
+
+def test_a_row_of_the_insert_fast_path_has_its_key_while_the_node_remembers_it(pages):
+    pages.payloads.append(entry(Inserts(ACCOUNT, [[None, "Zoe"]])))
+    assert "Added 1 account." in pages.rows()[0]
+    result = encode_apply_result(ApplyResult(ApplyStatus.APPLIED, first_key=41))
+    pages.remembered.append((1, proposal_key(SESSION, 1), APPLIED, result))
+    assert "/admin/bank/account/41/change/" in pages.markup("1/")
+
+
+def test_a_large_entry_is_cut_and_names_the_command_that_shows_all(pages):
+    rows = Inserts(NOTE, [[number, "n" * 1_000] for number in range(1, 251)])
+    pages.payloads.append(call("shop.load", {"data": "d" * 1_000_000}, rows))
+    markup = pages.markup("1/")
+    assert len(markup) < 300_000
+    assert "50 more changes are not listed" in markup
+    assert "manage.py raft log --from 1 --limit 1 --json" in markup
+    assert "Added 250 notes." in pages.rows()[0]
+
+
+def test_the_first_entry_has_no_date(pages):
+    pages.payloads.append(NO_OP_PAYLOAD)
+    assert pages.rows("?kind=all") == ["1 No-op – – –"]
+
+
+@pytest.mark.parametrize("knows_columns", [True, False])
+def test_sessions_passwords_and_tokens_are_hidden_from_the_pages_and_from_their_search(pages, knows_columns):
     """A session key opens the site as its user, so even those who may view every model do not get it."""
-    from raftlog.admin import log
-
-    columns = (lambda table, digest: TABLES[table]) if knows_columns else (lambda table, digest: None)
-    reader = log.PublicReader(Source(payload), columns, ALL_VALUES)
-    [entry] = reader.entries(1, 1)
-    page = str(log.shown(entry))
-    assert [secret for secret in SECRETS if secret in page] == []
-    assert shown in page
-    for secret in SECRETS:
-        form = log.FilterForm({"text": secret[-8:]})
-        assert form.is_valid()
-        assert not form.matches(entry)
-
-
-def test_a_search_without_a_match_reads_a_bounded_part_of_the_log_and_says_where_to_continue(
-    with_admin, settings, monkeypatch
-):
-    from raftlog.admin import log
-
-    class LongSource(Source):
-        last_index = 2 * log.SCANNED_ENTRIES
-        read_indices = set()
-
-        def read(self, first, last):
-            self.read_indices.update(range(first, last + 1))
-            return EntryBatch(
-                first, [Run(count=1, term=last - first + 1, log_time=START)], [self.payload] * (last - first + 1)
-            )
-
-        def close(self):
-            pass
-
-    monkeypatch.setattr(log, "NodeSource", lambda settings: LongSource(PAYMENT))
-    monkeypatch.setattr(log, "columns_of", lambda database: contextlib.nullcontext(lambda table, digest: None))
-    form = log.FilterForm({"text": "nowhere"})
-    assert form.is_valid()
-    page = log.found(load_settings(), form, ALL_VALUES)
-    assert page["entries"] == []
-    assert len(LongSource.read_indices) == log.SCANNED_ENTRIES
-    assert (page["scanned"], page["older"]) == ((log.SCANNED_ENTRIES + 1, 2 * log.SCANNED_ENTRIES), log.SCANNED_ENTRIES)
+    secrets = ("key-of-a-session", "data-of-a-session", "pbkdf2$hash", "the-card", "sql-secret")
+    pages.knows_columns = knows_columns
+    pages.payloads += [
+        entry(
+            Inserts(DJANGO_SESSION, [["key-of-a-session", "data-of-a-session"]]),
+            Updates(USER, [1, 2], [[7, HASH, "pbkdf2$hash", "lovelace"]]),
+            Statement("ALTER ROLE ada PASSWORD 'sql-secret'", []),
+        ),
+        call("shop.pay", {"card_token": "the-card", "item": 7}),
+    ]
+    markup = "".join(pages.markup(rest) for rest in ("?kind=all", "1/", "2/"))
+    assert [secret for secret in secrets if secret in markup] == []
+    assert ("lovelace" in markup, "item=7" in markup) == (knows_columns, True)
+    assert [secret for secret in secrets if pages.indices(f"kind=all&q={secret[-8:]}")] == []
+    assert pages.indices("model=sessions.session&object=key-of-a-session") == []

@@ -1,5 +1,6 @@
 """The admin's pages share the nodes' answers, read the log in parts, and record each change in the history."""
 
+import itertools
 import threading
 from types import SimpleNamespace
 
@@ -11,7 +12,9 @@ from msgspec.structs import replace
 from raftlog.commands import codec
 from raftlog.exceptions import ConfigurationChangeRefused
 from raftlog.management.raft.status import size
+from raftlog.operations.inspection import read_log
 from raftlog.operations.inspection.entries import ALL_VALUES
+from raftlog.operations.inspection.read_log import Reader
 from raftlog.operations.status.report import ClusterReport, MemberReport, MemberStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run, client_payload
@@ -45,32 +48,27 @@ class Source:
         return EntryBatch(first, [Run(count=len(payloads), term=1, log_time=START)], payloads)
 
 
-@pytest.fixture
-def log(with_admin):
-    from raftlog.admin import log
-
-    return log
-
-
-def looked(log, sizes, matches=lambda entry: True, last=None):
+def looked(sizes, matches=lambda entry: True, last=None, **options):
     """Make a page of the log up to `last`. Returns its indices, the lowest index it looked at, and the bytes read."""
     source = Source(sizes)
-    reader = log.Reader(source, lambda table, digest: None, ALL_VALUES)
-    entries, to = reader.newest(matches, 1, last or len(sizes), log.PAGE_ENTRIES, 8 * MIB)
+    reader = Reader(source, lambda table, digest: None, ALL_VALUES)
+    entries, to = reader.newest(matches, 1, last or len(sizes), 50, **options)
     return [entry["index"] for entry in entries], to, source.bytes_read
 
 
-def test_a_page_of_small_entries_is_read_once(log):
-    indices, to, read = looked(log, [10] * 3_000)
+def test_a_page_of_small_entries_is_read_once():
+    indices, to, read = looked([10] * 3_000)
     assert (indices, to) == (list(range(3_000, 2_950, -1)), 2_951)
     assert read < 100_000
 
 
-def test_a_filtered_page_reads_a_limited_number_of_bytes(log):
+def test_a_filtered_page_reads_only_what_it_has_time_for(monkeypatch):
+    ticks = itertools.count()
+    monkeypatch.setattr(read_log, "clock", SimpleNamespace(monotonic=lambda: next(ticks)))
     sizes = [100_000] * 300
     seen, last, pages = [], len(sizes), 0
     while last >= 1:
-        indices, to, read = looked(log, sizes, lambda entry: entry["index"] % 100 == 0, last)
+        indices, to, read = looked(sizes, lambda entry: entry["index"] % 100 == 0, last, seconds=80)
         assert read < 5 * 8 * MIB
         assert to <= last
         seen += indices
@@ -80,24 +78,19 @@ def test_a_filtered_page_reads_a_limited_number_of_bytes(log):
     assert pages >= 3
 
 
-def test_a_few_large_entries_among_small_ones_are_all_looked_at(log):
+def test_a_few_large_entries_among_small_ones_are_all_looked_at():
     sizes = [3 * MIB if number % 40 == 0 else 10 for number in range(1, 401)]
     seen, last = [], len(sizes)
     while last >= 1:
-        indices, to, _ = looked(log, sizes, lambda entry: entry["bytes"] > MIB, last)
+        indices, to, _ = looked(sizes, lambda entry: entry["bytes"] > MIB, last)
         seen += indices
         last = to - 1
     assert seen == list(range(400, 0, -40))
 
 
-def test_one_entry_that_is_larger_than_a_page_is_shown(log):
-    assert looked(log, [10, 20 * MIB])[:2] == ([2], 2)
-
-
-def test_long_details_of_an_entry_are_cut_and_name_the_command_that_shows_all(log):
-    text = log.details_of({"index": 7, "command": "x", "arguments": {"note": "y" * 100_000}})
-    assert len(text) < 2 * log.DETAILS
-    assert "manage.py raft log --from 7 --limit 1 --json" in text
+def test_one_entry_that_is_larger_than_a_page_is_shown():
+    assert looked([10, 20 * MIB], seconds=-1)[:2] == ([2], 2)
+    assert looked([20 * MIB, 10, 10])[:2] == ([3, 2, 1], 1)
 
 
 @pytest.mark.parametrize(("prefix", "path"), [("/", "/raft/live/"), ("/office/", "/office/raft/live/")])

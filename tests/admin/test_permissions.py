@@ -1,82 +1,38 @@
 """Staff see a value on the cluster's pages only with the permission for it (rule: secrets)."""
 
-import contextlib
 from types import SimpleNamespace
 
 import pytest
+from django.contrib.auth.models import User
+from django.core.exceptions import PermissionDenied
 
+from raftlog import Actor
+from raftlog.apply.failures import Failure
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
-from raftlog.apply.transactions.write_set import (
-    FORMAT,
-    Deletes,
-    Inserts,
-    Statement,
-    Updates,
-    WriteSet,
-    encode_write_set,
-)
-from raftlog.commands import codec
-from raftlog.commands.failures import encode_failure
-from raftlog.operations.inspection.entries import Columns
-from raftlog.raft.consensus.entries import (
-    COMMAND,
-    HEADER_BYTES,
-    TRANSACTION,
-    EntryBatch,
-    Run,
-    client_payload,
-    proposal_key,
-)
-from raftlog.raft.server.ports import APPLIED, FAILED
-from tests.apply.log import group_of
-from tests.management.raft.test_log import SESSION, START
+from raftlog.apply.transactions.write_set import Deletes, Inserts, Statement, Updates
+from raftlog.raft.consensus.entries import proposal_key
+from raftlog.raft.server.ports import FAILED
+from tests.admin.log_pages import ACCOUNT, KEY, RAW, RELATION, call, entry
+from tests.management.raft.test_log import SESSION
 
-TABLES = ["bank_account", "auth_group_permissions", "raftlog_idempotencykey", "without_a_model"]
 STEPS = [
-    Inserts(0, [[1, "an-insert"]]),
-    Updates(0, [1], [[1, b"h" * 16, "an-update"]]),
-    Deletes(0, [["a-key", b"h" * 16]]),
-    Inserts(1, [[1, "a-relation"]]),
-    Inserts(2, [[1, "a-response"]]),
-    Inserts(3, [[1, "a-raw-row"]]),
+    Inserts(ACCOUNT, [[1, "an-insert"]]),
+    Updates(ACCOUNT, [1], [[1, b"h" * 16, "an-update"]]),
+    Deletes(ACCOUNT, [[424242, b"h" * 16]]),
+    Inserts(RELATION, [[1, "a-relation"]]),
+    Inserts(KEY, [[1, "a-response"]]),
+    Inserts(RAW, [[1, "a-raw-row"]]),
     Statement("ALTER TABLE t ADD c text DEFAULT $$a-literal$$", []),
 ]
-WRITE_SET = WriteSet(
-    format=FORMAT, base=0, flags=0, tables=[(name, b"") for name in TABLES], steps=STEPS, read_tables=[], read_rows=[]
-)
-CALL = client_payload(COMMAND, b"c" * 16, 1, 0, codec.encode_command("shop.sign_up", {"form": {"seed": "an-argument"}}))
-APPLIED_RESULT = encode_apply_result(ApplyResult(ApplyStatus.APPLIED))
-REFUSAL = ApplyResult(ApplyStatus.REFUSED, "DataError: a-refusal")
-
-
-# (kind, body, status, result)
 LOG = [
-    (TRANSACTION, encode_write_set(WRITE_SET), FAILED, encode_apply_result(REFUSAL)),
-    (TRANSACTION, group_of(CALL, APPLIED, codec.encode("a-result"))[HEADER_BYTES:], APPLIED, APPLIED_RESULT),
-    (
-        TRANSACTION,
-        group_of(CALL, FAILED, encode_failure(ValueError("a-failure")))[HEADER_BYTES:],
-        APPLIED,
-        APPLIED_RESULT,
-    ),
+    entry(*STEPS, actor=Actor("717171", "a-request")),
+    call("shop.sign_up", {"form": {"seed": "an-argument"}}, result="a-result", actor=Actor("a-caller")),
+    call("shop.sign_up", {}, result=Failure("builtins.ValueError", "a-failure", "a-traceback")),
 ]
-ACCOUNTS = {"an-insert", "an-update", "a-key"}
-ARGUMENTS = {"an-argument", "a-result", "a-failure", "a-response"}
-VALUES = ACCOUNTS | ARGUMENTS | {"a-relation", "a-raw-row", "a-literal", "a-refusal"}
-
-
-class Source:
-    first_index, last_index, commit_index = 1, len(LOG), len(LOG)
-
-    def read(self, first, last):
-        payloads = [
-            client_payload(kind=kind, session=SESSION, sequence=1, acknowledged_below=0, body=body)
-            for kind, body, *_ in LOG[first - 1 : last]
-        ]
-        return EntryBatch(first, [Run(count=len(payloads), term=1, log_time=START if first > 1 else 0)], payloads)
-
-    def close(self):
-        pass
+REFUSAL = ApplyResult(ApplyStatus.REFUSED, "DataError: a-refusal")
+ACCOUNTS = {"an-insert", "an-update", "424242"}
+ARGUMENTS = {"an-argument", "a-result", "a-failure", "a-traceback", "a-response", "717171", "a-request", "a-caller"}
+VALUES = ACCOUNTS | ARGUMENTS | {"a-relation", "a-raw-row", "a-literal", "a-refusal", "a-username"}
 
 
 @pytest.fixture
@@ -92,22 +48,18 @@ def as_staff(with_admin, rf):
 
 
 @pytest.fixture
-def log_page(with_admin, monkeypatch):
-    """Return the entries that the Log page gives to its template."""
-    from raftlog.admin import log
-
-    outcomes = [
-        (index, proposal_key(SESSION, 1), status, result) for index, (_, _, status, result) in enumerate(LOG, 1)
-    ]
-    columns = contextlib.nullcontext(lambda table, digest: Columns(["id", "seed"], [0]))
-    monkeypatch.setattr(log, "NodeSource", lambda settings: Source())
-    monkeypatch.setattr(log, "columns_of", lambda database: columns)
-    monkeypatch.setattr(log, "ask", lambda *_, timeout: {"moments": [], "outcomes": outcomes})
-    return lambda request: log.view(request, {}).context_data["entries"]
+def log(pages):
+    User.objects.create(pk=717171, username="a-username")
+    pages.payloads += LOG
+    pages.rejected[1] = "refused"
+    pages.remembered.append((1, proposal_key(SESSION, 1), FAILED, encode_apply_result(REFUSAL)))
+    return pages
 
 
-def values_in(entries):
-    return {value for value in VALUES if value in str(entries)}
+def values_shown(log, permissions):
+    """The values on the Log page and on the pages of all entries."""
+    markup = "".join(log.markup(rest, permissions) for rest in ("?kind=all", "1/", "2/", "3/"))
+    return {value for value in VALUES if value in markup}
 
 
 @pytest.mark.parametrize(
@@ -120,25 +72,41 @@ def values_in(entries):
         ("bank.change_account", ACCOUNTS),
         ("auth.view_group", {"a-relation"}),
         ("raftlog.read_arguments", ARGUMENTS),
+        ("auth.view_user", set()),
+        ("raftlog.read_arguments auth.view_user", ARGUMENTS | {"a-username"}),
     ],
 )
-def test_the_log_page_shows_a_value_only_with_the_permission_for_it(log_page, as_staff, permission, expected):
-    entries = log_page(as_staff(permission))
-    assert values_in(entries) == expected
-    assert "insert bank_account" in entries[-1]["line"]
-    assert "ALTER TABLE …" in entries[-1]["line"]
+def test_the_log_pages_show_a_value_only_with_the_permission_for_it(log, permission, expected):
+    assert values_shown(log, permission.split()) == expected
+    assert "ALTER TABLE …" in log.markup("1/", permission.split())
 
 
-def test_a_superuser_sees_every_value(log_page, as_staff):
-    assert values_in(log_page(as_staff(is_superuser=True))) == VALUES
+def test_a_superuser_sees_every_value(log):
+    assert values_shown(log, None) == VALUES
 
 
-def test_a_search_does_not_confirm_a_value_that_is_hidden(log_page, as_staff):
-    assert log_page(as_staff(text="an-insert")) == []
-    assert len(log_page(as_staff("bank.view_account", text="an-insert"))) == 1
+@pytest.mark.parametrize("rest", ["", "1/"])
+def test_the_log_pages_require_both_of_their_permissions(log, rest):
+    for permission in ("raftlog.view_cluster", "raftlog.view_log"):
+        with pytest.raises(PermissionDenied):
+            log.get_with(rest, [permission, "raftlog.read_arguments"])
 
 
-def test_a_model_admin_can_deny_what_the_permission_allows(log_page, as_staff):
+def test_a_search_or_a_filter_does_not_confirm_a_value_that_is_hidden(log):
+    required = {
+        "q=an-insert": ["bank.view_account"],
+        "model=bank.account&object=424242": ["bank.view_account"],
+        "q=an-argument": ["raftlog.read_arguments"],
+        "q=a-request": ["raftlog.read_arguments"],
+        "actor=717171": ["raftlog.read_arguments"],
+        "actor=a-username": ["raftlog.read_arguments", "auth.view_user"],
+    }
+    for query, permissions in required.items():
+        assert len(log.indices(query, permissions)) == 1, query
+        assert log.indices(query, ["raftlog.view_log", *permissions[:-1]]) == [], query
+
+
+def test_a_model_admin_can_deny_what_the_permission_allows(log):
     from django.contrib import admin
 
     from demo_site.bank.models import Account
@@ -150,14 +118,9 @@ def test_a_model_admin_can_deny_what_the_permission_allows(log_page, as_staff):
     site = admin.AdminSite("denying")
     site.register(Account, Denying)
     try:
-        assert values_in(log_page(as_staff("bank.view_account"))) == set()
+        assert values_shown(log, ["bank.view_account"]) == set()
     finally:
         site.unregister(Account)
-
-
-def test_the_first_entry_has_no_date(log_page, as_staff):
-    entries = log_page(as_staff())
-    assert (entries[0]["made_at"].timestamp(), entries[-1]["made_at"]) == (START / 1e6, None)
 
 
 @pytest.mark.parametrize(

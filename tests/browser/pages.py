@@ -65,8 +65,8 @@ class Tab:
             timeout=timeout,
         )
 
-    def shoot(self, directory, name):
+    def shoot(self, directory, name, *, full_page=True):
         """A picture; into docs/images too where RAFTLOG_SCREENSHOTS is set, which is how those there were made."""
-        self.page.screenshot(path=str(directory / f"{name}.png"), full_page=True)
+        self.page.screenshot(path=str(directory / f"{name}.png"), full_page=full_page)
         if os.environ.get("RAFTLOG_SCREENSHOTS"):
-            self.page.screenshot(path=str(IMAGES / f"{name}.png"), full_page=True)
+            self.page.screenshot(path=str(IMAGES / f"{name}.png"), full_page=full_page)

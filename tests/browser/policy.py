@@ -22,6 +22,20 @@ def strict(get_response):
     return answer
 
 
+def search_time(get_response):
+    """Middleware: a header shortens the search of the Log page."""
+    from raftlog.admin import log
+
+    usual = log.SEARCH_TIME
+
+    def answer(request):
+        if request.path.endswith("/log/"):
+            log.SEARCH_TIME = float(request.headers.get("X-Search-Time", usual))
+        return get_response(request)
+
+    return answer
+
+
 def violations_of(page):
     """A list that grows with each violation on this tab's pages; from before the first page on."""
     found = []
@@ -30,6 +44,6 @@ def violations_of(page):
     return found
 
 
-MIDDLEWARE = ["tests.browser.policy.strict", *MIDDLEWARE]  # noqa: F405
+MIDDLEWARE = ["tests.browser.policy.strict", "tests.browser.policy.search_time", *MIDDLEWARE]  # noqa: F405
 ALLOWED_HOSTS = ["127.0.0.1"]  # the demo allows all, so that a page of any site could open the live socket
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # the others take long on purpose

@@ -334,24 +334,59 @@ def test_a_button_stays_itself_while_the_page_follows_the_cluster(browser, all_u
     tab.page.context.close()
 
 
-def test_the_log_is_decoded_and_filtered(browser, all_up, tmp_path):
-    all_up.leader.shell(
-        "from demo_site.bank.models import Account; Account.objects.create(name='Ada', balance=7, paid_in=7)",
-    )
+BANKING = """
+import contextlib
+import raftlog
+from django.contrib.auth.models import User
+from demo_site.bank.commands import NotEnoughMoney, open_account, pay_in, transfer
+from demo_site.bank.models import Account
+
+with raftlog.actor(User.objects.get(username="admin")):
+    open_account.propose(name="Ada", balance=700)
+    open_account.propose(name="Bo")
+    Account.objects.filter(name="Bo").update(name="Bob")
+with raftlog.actor(User.objects.get(username="viewer")):
+    transfer.propose(source="Ada", target="Bob", amount=250)
+    with contextlib.suppress(NotEnoughMoney):
+        transfer.propose(source="Ada", target="Bob", amount=900)
+    pay_in.propose(name="Bob", amount=50)
+"""
+
+
+def test_the_log_is_worded_and_filtered_and_leads_to_the_changed_object(browser, all_up, tmp_path):
+    all_up.leader.shell(BANKING)
     all_up.wait_all_applied()
     tab = open_tab(browser, all_up.followers[0])
     tab.open("log")
-    tab.wait_for_text(".rl-what", "insert bank_account")
-    assert "applied" in tab.text(".rl-log")
-    tab.page.fill("#id_text", "name='Ada'")
+    assert "raised NotEnoughMoney: Ada has 450, less than 900 viewer Failed" in tab.text(".rl-log")
+    tab.page.set_viewport_size({"width": 1400, "height": 800})
+    tab.shoot(tmp_path, "log", full_page=False)
     with tab.page.expect_navigation():  # until the new page has loaded
-        tab.page.click("input[value=Show]")
+        tab.page.click("#changelist-filter a:text-is('admin')")
+    tab.page.fill("#searchbar", "ada")
+    with tab.page.expect_navigation():
+        tab.page.click("#changelist-search input[type=submit]")
     assert len(tab.page.query_selector_all(".rl-log tbody tr")) == 1
-    tab.page.click(".rl-what summary")
-    assert '"balance": 7' in tab.page.inner_text(".rl-what pre")
-    tab.shoot(tmp_path, "log")
-    tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?text=(A|a)da")
+    tab.page.click(".rl-log tbody th a")
+    assert "balance 700" in tab.text("#rl-arguments")
+    tab.page.click(".rl-key a")
+    assert tab.page.input_value("#id_name") == "Ada"
+    tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?q=(A|a)da")
     assert "Nothing matches" in tab.text("#content")  # the search is for text: as a pattern it would find Ada
+    tab.page.context.close()
+
+
+def test_a_search_that_has_run_out_of_time_continues_by_itself(browser, all_up):
+    all_up.leader.shell(
+        "from demo_site.bank.commands import open_account\n"
+        "[open_account.propose(name=name) for name in ('slowly 1', 'other', 'slowly 2', 'another')]"
+    )
+    all_up.wait_all_applied()
+    tab = open_tab(browser, all_up.followers[0])
+    tab.page.set_extra_http_headers({"X-Search-Time": "0"})  # each request searches one entry
+    tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?q=slowly")
+    tab.wait_for_text(".rl-what", "slowly 1")
+    assert re.findall(r"slowly \d", tab.text(".rl-log")) == ["slowly 2", "slowly 1"]
     tab.page.context.close()
 
 

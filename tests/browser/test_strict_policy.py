@@ -55,7 +55,8 @@ def test_no_page_of_the_cluster_does_anything_against_it(open_tab):
     for name in ["writes", "latency", "lag"]:
         tab.page.wait_for_selector(f"#rl-chart-{name} polyline", state="attached")
     tab.open("log")
-    tab.page.click(".rl-what summary")
+    tab.page.click(".rl-log tbody th a")
+    tab.page.wait_for_selector(".rl-summary")
     tab.open("consistency")
     tab.page.click("input[value='Compare the rows of all nodes']")
     tab.wait_for_text(".rl-health", "a, b, c are identical at entry")

@@ -1,8 +1,7 @@
-"""A node remembers when it applied its newest entries, and the page "Log" shows that time."""
+"""A node remembers when it applied its newest entries, and the page of an entry shows that time."""
 
-from raftlog.admin.log import add_outcomes
+from raftlog.admin.log_entry import application_of
 from raftlog.node.history import History
-from raftlog.operations.inspection.entries import ALL_VALUES
 
 
 def times_on_page(monkeypatch, first, last):
@@ -12,10 +11,11 @@ def times_on_page(monkeypatch, first, last):
         with monkeypatch.context() as patch:
             patch.setattr("raftlog.utils.clock.wall_microseconds", lambda second=second: second * 1_000_000)
             history.note_applied(10 * second, [])
-    monkeypatch.setattr("raftlog.admin.log.ask", lambda _, name, indices, timeout: history.applied_between(indices))
-    entries = [{"index": index} for index in range(last, first - 1, -1)]
-    add_outcomes(None, entries, ALL_VALUES)
-    return {entry["index"]: entry["applied_at"].timestamp() for entry in entries if "applied_at" in entry}
+    monkeypatch.setattr(
+        "raftlog.admin.log_entry.ask", lambda _, name, indices, timeout: history.applied_between(indices)
+    )
+    times = {index: application_of(None, {"index": index})[0] for index in range(first, last + 1)}
+    return {index: time.timestamp() for index, time in times.items() if time}
 
 
 def test_a_page_that_begins_within_a_batch_has_the_time_of_each_entry(monkeypatch):

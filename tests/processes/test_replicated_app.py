@@ -24,7 +24,7 @@ ADMIN = """
 assert client.post("/admin/flags/flag/beta/change/", {"name": "beta", "quota": 5}).status_code == 302
 assert b"Changed Quota." in client.get("/admin/flags/flag/beta/history/").content
 assert client.post("/admin/flags/flag/add/", {"name": "gone", "quota": 1}).status_code == 302
-assert b"flags_flag" in client.get("/admin/raftlog/cluster/log/?kind=transaction").content
+assert b"Added flag gone" in client.get("/admin/raftlog/cluster/log/?kind=transaction").content
 assert client.post("/admin/flags/flag/gone/delete/", {"post": "yes"}).status_code == 302
 log = client.get("/admin/raftlog/cluster/log/?command=flags.enroll").content.decode()
 assert "cleo" in log and "beta is full" in log, log

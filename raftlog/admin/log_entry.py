@@ -1,0 +1,146 @@
+"""The page of one entry, or of one call in it: its arguments, its result or traceback, and its changed rows."""
+
+from __future__ import annotations
+
+import bisect
+import datetime
+import pprint
+from typing import Any, Final
+from urllib.parse import urlencode
+
+import msgspec
+from django.http import Http404, HttpRequest, HttpResponseBase
+from django.utils.text import Truncator, capfirst
+from django.utils.translation import gettext as _
+
+from raftlog.admin.log_reader import open_reader
+from raftlog.admin.log_sentences import VERBS, admin_url, key_of, user_names, users_of, viewable_user_model, worded
+from raftlog.admin.pages import TIMEOUT, node_not_responding, render
+from raftlog.admin.permissions import visibility_for
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
+from raftlog.conf import Settings, load_settings
+from raftlog.exceptions import RaftlogError
+from raftlog.feed.changes import models_by_table
+from raftlog.operations.ask import ask
+from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
+from raftlog.raft.consensus.entries import proposal_key
+from raftlog.raft.server.ports import APPLIED, FAILED
+from raftlog.utils.program import reword
+
+MAX_CHANGES: Final = 200  # that the page lists
+MAX_VALUE: Final = 2_000  # characters of an argument or a result
+MAX_CELL: Final = 200  # characters of a column's value
+
+
+def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpResponseBase:
+    settings, visible = load_settings(), visibility_for(request)
+    context["title"] = _("Entry %(index)s") % {"index": f"{index:,}"}
+    try:
+        with open_reader(settings, visible) as reader:
+            is_in_log = reader.source.first_index <= index <= reader.source.last_index
+            items = [item for item in reader.entries(index, index) if item["index"] == index] if is_in_log else []
+        item = chosen_item(items, index, request.GET.get("call"))
+        applied_at, result = application_of(settings, item)
+    except (RaftlogError, OSError) as error:
+        return render(request, "log_entry", context | {"problem": node_not_responding(error)})
+
+    changes = [change for change in item.get("changes", ()) if change["operation"] != "counter"]
+    if result is not None and result.first_key:
+        add_assigned_keys(changes, result.first_key)
+    entry = worded(item, user_names(request, users_of([item])))
+    user_model = viewable_user_model(request)
+    context |= {
+        "item": item,
+        "entry": entry,
+        "user_url": admin_url(request, user_model, entry["user"]) if user_model and entry["user"] else "",
+        "applied_at": applied_at,
+        "explanation": explanation_of(result, visible),
+        "sees_arguments": visible.arguments,
+        "arguments": [(name, as_text(value)) for name, value in (item.get("arguments") or {}).items()],
+        "result": as_text(item["result"]) if "result" in item and visible.arguments else "",
+        "rows": [changed_row(request, item, each) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS],
+        "other_changes": [
+            Truncator(change_line(each)).chars(MAX_VALUE)
+            for each in changes[:MAX_CHANGES]
+            if each["operation"] not in VERBS
+        ],
+        "unlisted": max(len(changes) - MAX_CHANGES, 0),
+        "calls": [(each["call"], each["command"]) for each in items if len(items) > 1],
+        "json_command": reword(f"manage.py raft log --from {index} --limit 1 --json"),
+    }
+    return render(request, "log_entry", context)
+
+
+def chosen_item(items: list[dict[str, Any]], index: int, call: str | None) -> dict[str, Any]:
+    """Return the item of the call with this number, or the first. Raises Http404."""
+    for item in items:
+        if call is None or call == str(item.get("call")):
+            return item
+    raise Http404(f"this node's log has no such item in entry {index}. The entry may have been compacted")
+
+
+def application_of(settings: Settings, item: dict[str, Any]) -> tuple[datetime.datetime | None, ApplyResult | None]:
+    """Return when this node applied an entry, and its apply result, as far as the node remembers them."""
+    index = item["index"]
+    answer = ask(settings, "applied", {"first": index, "last": index}, timeout=TIMEOUT)
+    ends = [last for last, _time in answer["moments"]]
+    position = bisect.bisect_left(ends, index)
+    applied_at = None
+    # The node records batches by their last entry, so the oldest batch may start after this entry.
+    if position < len(ends) and (position or index == ends[0]):
+        applied_at = datetime.datetime.fromtimestamp(answer["moments"][position][1], datetime.UTC)
+    if "changes" not in item:
+        return applied_at, None
+    proposer = item.get("worker", item)
+    key = proposal_key(bytes.fromhex(proposer["session"]), proposer["sequence"])
+    for _index, found_key, status, result in answer["outcomes"]:
+        if found_key == key and status in (APPLIED, FAILED):
+            try:
+                return applied_at, decode_apply_result(result)
+            except msgspec.MsgspecError:
+                break
+    return applied_at, None
+
+
+def explanation_of(result: ApplyResult | None, visible: Visibility) -> str:
+    """The database's own message may quote a value. raftlog words all other reasons itself."""
+    if result is None:
+        return ""
+    is_visible = visible.statements or result.kind is not ApplyStatus.REFUSED
+    return result.reason if is_visible else result.reason.partition(":")[0]
+
+
+def add_assigned_keys(changes: list[dict[str, Any]], first_key: int) -> None:
+    """The rows of the insert fast path get their keys when they are applied (rule: insert fast path)."""
+    for key, change in enumerate(changes, first_key):
+        model, values = models_by_table().get(change["table"]), change["values"]
+        if model is not None and values and values.get(model._meta.pk.column, 0) is None:
+            values[model._meta.pk.column] = key
+
+
+def changed_row(request: HttpRequest, item: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
+    model, key, operation = models_by_table().get(change["table"]), key_of(change), change["operation"]
+    row: dict[str, Any] = {
+        "action": capfirst(VERBS[operation]),
+        "model": capfirst(model._meta.verbose_name) if model else change["table"],
+        "key": key or ", ".join(f"{name} {as_cell(value)}" for name, value in (change.get("key") or {}).items()),
+        "columns": [(name, as_cell(value)) for name, value in (change.get("values") or {}).items()],
+        "is_hidden": change.get("key") is None and change.get("values") is None,
+    }
+    if model is not None and key is not None:
+        if operation == "insert":
+            row["columns"] = [(name, text) for name, text in row["columns"] if name != model._meta.pk.column]
+        row["history_query"] = urlencode({"model": model._meta.label_lower, "object": key})
+        # The key of a row that was never added may belong to another row by now.
+        if operation != "delete" and (operation != "insert" or item["outcome"] == SUCCEEDED):
+            row["url"] = admin_url(request, model, key)
+    return row
+
+
+def as_text(value: Any) -> str:
+    return Truncator(pprint.pformat(value, width=100, sort_dicts=False)).chars(MAX_VALUE)
+
+
+def as_cell(value: Any) -> str:
+    text = "NULL" if value is None else value[:MAX_CELL].hex() if isinstance(value, bytes) else str(value)
+    return text if len(text) <= MAX_CELL else f"{text[: MAX_CELL - 1]}…"

@@ -1,0 +1,220 @@
+"""The filters and the search of the "Log" page.
+
+matches() decides, and sees only values that the viewer may see. Describing an entry takes far longer than reading it,
+so may_match() first rules out most entries from their payload.
+"""
+
+from __future__ import annotations
+
+import datetime
+import re
+import uuid
+from collections.abc import Iterator
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+from django import forms
+from django.apps import apps
+from django.db.models import Model
+from django.utils.translation import gettext_lazy as _
+
+from raftlog.admin.log_sentences import key_as_text, key_of
+from raftlog.apply.metadata.rejections import DUPLICATE
+from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, decode_outline, decode_write_set
+from raftlog.exceptions import InvalidEntry
+from raftlog.feed.changes import names_in_feed
+from raftlog.operations.inspection.entries import FAILED, REJECTED, SUCCEEDED, Visibility
+from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, SCHEMA, TRANSACTION
+from raftlog.raft.server import ports
+
+ALL: Final = "all"
+KINDS: Final = {
+    "": _("Commands and transactions"),
+    "command": _("Commands"),
+    "transaction": _("Transactions"),
+    "schema": _("Schema changes"),
+    "file": _("Files"),
+    ALL: _("Everything, with bookkeeping"),
+}
+# The entries that can have an item of each kind. A command that changes the schema is in a schema entry.
+_ENTRY_KINDS: Final = {
+    "": {TRANSACTION, SCHEMA},
+    "command": {TRANSACTION, SCHEMA},
+    "transaction": {TRANSACTION},
+    "schema": {SCHEMA},
+    "file": {FILE},
+}
+FILTERED_OUTCOMES: Final = (SUCCEEDED, FAILED, REJECTED)
+# A transaction that changes only these tables is bookkeeping.
+BOOKKEEPING_TABLES: Final = frozenset(
+    {"django_migrations", "django_content_type", "auth_permission", "django_session", "raftlog_idempotencykey"}
+)
+BOOKKEEPING_COMMANDS: Final = "raftlog_locks."  # the prefix of their names
+
+
+class FilterForm(forms.Form):
+    before = forms.IntegerField(required=False, min_value=1)
+    kind = forms.ChoiceField(required=False, choices=list(KINDS.items()))
+    outcome = forms.ChoiceField(required=False, choices=[(name, name) for name in FILTERED_OUTCOMES])
+    command = forms.CharField(required=False, max_length=200)
+    actor = forms.CharField(required=False, max_length=255)
+    model = forms.CharField(required=False, max_length=200)
+    object = forms.CharField(required=False, max_length=200)
+    # Not a regular expression, because a pathological one would block every thread of the node indefinitely.
+    q = forms.CharField(required=False, max_length=200)
+
+    def clean_model(self) -> type[Model] | None:
+        label = self.cleaned_data["model"]
+        try:
+            return apps.get_model(label)._meta.concrete_model if label else None
+        except (LookupError, ValueError):
+            raise forms.ValidationError(_("There is no model %(label)s."), params={"label": label}) from None
+
+    def clean_object(self) -> str:
+        model, given = self.cleaned_data.get("model"), self.cleaned_data["object"]
+        if not given:
+            return ""
+        if model is None or (key := key_as_text(model, given)) is None:
+            raise forms.ValidationError(_("To filter by object, choose a model and enter one of its primary keys."))
+        return key
+
+
+class LogFilter:
+    """What one request is looking for. `user` is the key of the actor's user, or ""."""
+
+    def __init__(self, wanted: dict[str, Any], user: str, visible: Visibility) -> None:
+        self._kind, self._outcome, self._command = wanted["kind"], wanted["outcome"], wanted["command"]
+        self._user = user
+        self._key = wanted["object"]
+        self._words = wanted["q"].lower().split()
+        self._visible = visible
+        model = wanted["model"]
+        self._tables = frozenset(names_in_feed(model) if model else ())
+        self._stored_keys = _stored_forms(model, self._key) if self._key else None
+        # How far a search gets in its time would tell others whether a hidden value contains a word.
+        self._needles = [_needles(word) for word in self._words] if visible.statements else []
+
+    # Described entries
+
+    def matches(self, item: dict[str, Any]) -> bool:
+        return (
+            self._has_kind(item)
+            and self._outcome in ("", item.get("outcome"))
+            and self._command in ("", item.get("command"))
+            and self._user in ("", (item.get("actor") or {}).get("user"))
+            and (not self._tables or any(map(self._is_wanted_row, item.get("changes", ()))))
+            and all(any(_has_word(value, word) for value in _searched_values(item)) for word in self._words)
+        )
+
+    def _has_kind(self, item: dict[str, Any]) -> bool:
+        if self._kind == ALL:
+            return True
+        if item["kind"] not in ([self._kind] if self._kind else ["command", "transaction"]):
+            return False
+        is_asked_for = self._command or self._tables or self._outcome == REJECTED or self._kind in ("schema", "file")
+        return bool(is_asked_for) or not is_bookkeeping(item)
+
+    def _is_wanted_row(self, change: dict[str, Any]) -> bool:
+        return change.get("table") in self._tables and (not self._key or key_of(change) == self._key)
+
+    # Payloads
+
+    def may_match(self, payload: bytes, is_rejected: bool) -> bool:
+        if self._needles:
+            lowered = payload.lower()
+            if not all(any(needle in lowered for needle in needles) for needles in self._needles):
+                return False
+        if self._kind != ALL and payload[0] not in _ENTRY_KINDS[self._kind]:
+            return False
+        if payload[0] not in (TRANSACTION, SCHEMA):
+            return True
+        outline = decode_outline(payload)
+        return outline is None or (self._outline_may_match(outline, is_rejected) and self._may_have_key(payload))
+
+    def _outline_may_match(self, outline: Outline, is_rejected: bool) -> bool:
+        calls = outline.group.calls if outline.group is not None else []
+        if (self._outcome == REJECTED and not is_rejected) or self._kind == ("transaction" if calls else "command"):
+            return False
+        if self._outcome == FAILED and not any(call.status == ports.FAILED for call in calls):
+            return False
+        if self._command and not any(call.name == self._command for call in calls):
+            return False
+        if self._tables and not any(name in self._tables for name, _digest in outline.tables):
+            return False
+        if self._user:
+            actors = [outline.actor, *map(actor_of, calls)] if self._visible.arguments else []
+            return any(actor is not None and actor.user == self._user for actor in actors)
+        return True
+
+    def _may_have_key(self, payload: bytes) -> bool:
+        if not self._stored_keys:
+            return True
+        try:
+            write_set = decode_write_set(memoryview(payload)[HEADER_BYTES:])
+            for step in write_set.steps:
+                if isinstance(step, Addition):
+                    table, rows = step.table, [step.parameters]
+                elif rows := getattr(step, "rows", []):
+                    table = write_set.tables[step.table][0]  # type: ignore[union-attr,index]
+                else:
+                    continue
+                is_visible = table in self._tables and self._visible.rows_of(table)
+                if is_visible and any(key in row for row in rows for key in self._stored_keys):
+                    return True
+        except (InvalidEntry, IndexError):  # it is described without rows
+            return False
+        return False
+
+
+def is_bookkeeping(item: dict[str, Any]) -> bool:
+    """Whether a call or a transaction is Django's or raftlog's own, or is a second copy of an entry."""
+    if item.get("reason") == DUPLICATE:
+        return True
+    if "command" in item:
+        return bool(item["command"].startswith(BOOKKEEPING_COMMANDS))
+    if "undecodable" in item:
+        return False
+    changes = [change for change in item["changes"] if change["operation"] != "counter"]
+    return BOOKKEEPING_TABLES.issuperset(change["table"] for change in changes if "table" in change)
+
+
+def _stored_forms(model: type[Model], key: str) -> list[Any]:
+    """Return the values that an entry may have for a primary key, or none if they are not known."""
+    value = model._meta.pk.to_python(key)
+    if isinstance(value, uuid.UUID):
+        return [key, value.hex]
+    return [key, value] if isinstance(value, int | str) and not isinstance(value, bool) else []
+
+
+def _searched_values(item: dict[str, Any]) -> Iterator[Any]:
+    for name in ("command", "actor", "arguments", "idempotency_key", "result", "exception", "message", "tables"):
+        yield from _leaves(item.get(name))
+    yield item.get("file", {}).get("name")
+    for change in item.get("changes", ()):
+        yield from _leaves([change.get("key"), change.get("values"), change.get("sql")])
+
+
+def _leaves(value: Any) -> Iterator[Any]:
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        for each in value.values() if isinstance(value, dict) else value:
+            yield from _leaves(each)
+    else:
+        yield value
+
+
+def _has_word(value: Any, word: str) -> bool:
+    if type(value) in (str, Decimal, datetime.date):
+        return word in str(value).lower()
+    return type(value) in (int, uuid.UUID) and word == str(value)
+
+
+def _needles(word: str) -> list[bytes]:
+    """Return byte strings of which a lowercased payload contains one if _has_word() is true for any of its values."""
+    needles = [max(re.split(r"[^\x00-\x7f]", word), key=len).encode()]  # bytes.lower() only knows ASCII
+    with suppress(ValueError, OverflowError):
+        needles.append(msgspec.msgpack.encode(int(word)).lower())
+    with suppress(ValueError):
+        needles.append(uuid.UUID(word).bytes.lower())
+    return needles

@@ -1,0 +1,40 @@
+"""Reads this host's log for a member of the staff, with only the values that they may see (rule: secrets)."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from typing import Any
+
+from raftlog.apply.batch import Entry
+from raftlog.apply.metadata.rejections import Rejections
+from raftlog.conf import Settings
+from raftlog.operations.divergence.secrets import without_secret_literals, without_secrets
+from raftlog.operations.inspection.entries import Visibility
+from raftlog.operations.inspection.read_log import NodeSource, Reader, columns_of, rejections_of
+
+
+class PublicReader(Reader):
+    """Also hides visible values that have the name of a secret. It does so before a search, which could reveal them."""
+
+    def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
+        items = super().describe(entry, known)
+        for item in items:
+            if item.get("arguments"):
+                item["arguments"] = without_secrets(item["command"], item["arguments"])
+            if item.get("result") is not None:
+                item |= without_secrets(item["command"], {"result": item["result"]})
+            for change in item.get("changes", ()):
+                for part in ("key", "values"):
+                    if change.get(part):
+                        change[part] = without_secrets(change["table"], change[part])
+                if "sql" in change:
+                    change["sql"] = without_secret_literals(change["sql"])
+        return items
+
+
+@contextlib.contextmanager
+def open_reader(settings: Settings, visible: Visibility) -> Iterator[Reader]:
+    """Raises RaftlogError, OSError."""
+    with contextlib.closing(NodeSource(settings)) as source, columns_of(settings.database) as columns:
+        yield PublicReader(source, columns, visible, rejections_of(settings, source))

@@ -1,0 +1,163 @@
+"""Words a described entry (operations/inspection/entries.py) in terms of the project's models and users."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from django.contrib.admin.utils import quote
+from django.contrib.auth import get_user_model
+from django.core.exceptions import ValidationError
+from django.db import DatabaseError
+from django.db.models import Model
+from django.http import HttpRequest
+from django.urls import NoReverseMatch, reverse
+from django.utils.text import capfirst, get_text_list
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from raftlog.admin.permissions import may_view
+from raftlog.feed.changes import models_by_table
+from raftlog.operations.divergence.secrets import is_hidden
+from raftlog.operations.inspection import entries
+from raftlog.operations.inspection.entries import shorten, summary_of, time_of
+
+OUTCOMES: Final = {
+    entries.SUCCEEDED: gettext_lazy("Succeeded"),
+    entries.FAILED: gettext_lazy("Failed"),
+    entries.REJECTED: gettext_lazy("Rejected"),
+    entries.PENDING: gettext_lazy("Pending"),
+    entries.UNKNOWN: gettext_lazy("Unknown"),
+}
+# By the operation of a change.
+VERBS: Final = {
+    "insert": gettext_lazy("added"),
+    "update": gettext_lazy("changed"),
+    "add": gettext_lazy("changed"),
+    "delete": gettext_lazy("deleted"),
+}
+MAX_LISTED_KEYS: Final = 3
+
+
+def key_of(change: dict[str, Any]) -> str | None:
+    """Return the primary key of a changed row as text, or None if it is hidden, composite or not in the entry."""
+    model = models_by_table().get(change.get("table", ""))
+    if model is None or change["operation"] not in VERBS:
+        return None
+    pk = model._meta.pk
+    # If the table has been altered since, the values have positions instead of names.
+    if change["operation"] == "insert":
+        values = change["values"] or {}
+        value = values.get(pk.column, values.get("column 0") if model._meta.local_concrete_fields[0] is pk else None)
+    elif len(key := change["key"] or {}) != 1:
+        return None
+    elif change["operation"] == "add":
+        parameters = key.get(f"{pk.column} = ?")
+        value = parameters[0] if isinstance(parameters, list) else None
+    else:
+        value = key.get(pk.column, key.get("key 0"))
+    return None if value is None or is_hidden(value) else key_as_text(model, value)
+
+
+def key_as_text(model: type[Model], value: Any) -> str | None:
+    """Return the same text for each form of a primary key, or None if the model cannot have it."""
+    try:
+        return str(model._meta.pk.to_python(value))
+    except (ValidationError, ValueError, TypeError):
+        return None
+
+
+def admin_url(request: HttpRequest, model: type[Model], key: str) -> str:
+    """Return the URL of an object's page in this admin site, or "" if the model has none."""
+    name = f"admin:{model._meta.app_label}_{model._meta.model_name}_change"
+    try:
+        return reverse(name, args=[quote(key)], current_app=getattr(request, "current_app", None))
+    except NoReverseMatch:
+        return ""
+
+
+def changes_sentence(changes: Iterable[dict[str, Any]]) -> str:
+    """For example "Changed accounts 1 and 2 and added transfer 17.", or "" if no rows have changed."""
+    grouped: dict[tuple[str, str], list[dict[str, Any]]] = {}
+    for change in changes:
+        if "table" in change and change["operation"] in (*VERBS, "statement", "commit"):
+            verb = VERBS.get(change["operation"], VERBS["update"])
+            grouped.setdefault((str(verb), change["table"]), []).append(change)
+    parts: list[Any] = [f"{verb} {_objects(table, group)}" for (verb, table), group in grouped.items()]
+    return f"{capfirst(str(get_text_list(parts, _('and'))))}." if parts else ""
+
+
+def _objects(table: str, changes: list[dict[str, Any]]) -> str:
+    if (model := models_by_table().get(table)) is not None:
+        one, many = model._meta.verbose_name, model._meta.verbose_name_plural
+    else:
+        one, many = _("row of %(table)s") % {"table": table}, _("rows of %(table)s") % {"table": table}
+    if any(change["operation"] == "commit" for change in changes):  # its rows are in fragments
+        return str(many)
+    count = sum(change.get("count", 1) for change in changes)
+    keys: list[Any] = list(dict.fromkeys(map(key_of, changes))) if count <= MAX_LISTED_KEYS else [None]
+    if None in keys:
+        return f"{count:,} {one if count == 1 else many}"
+    return f"{one if len(keys) == 1 else many} {get_text_list(keys, _('and'))}"
+
+
+def call_text(call: dict[str, Any]) -> str:
+    """For example "shop.buy(item_id=3)"."""
+    given = call["arguments"]
+    arguments = "…" if given is None else ", ".join(f"{name}={shorten(value)}" for name, value in given.items())
+    return f"{call['command']}({arguments})"
+
+
+def ending_of(call: dict[str, Any]) -> str:
+    """For example "returned 17" or "raised OutOfStock: 0 left"."""
+    if "exception" in call:
+        name = call["exception"].rpartition(".")[2]
+        return _("raised %(error)s") % {"error": f"{name}: {call['message']}" if call["message"] else name}
+    return "" if call["result"] is None else _("returned %(result)s") % {"result": shorten(call["result"])}
+
+
+def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
+    """Return what both pages show of a call or an entry. `names` is the result of user_names()."""
+    is_call = "command" in item
+    sentence = changes_sentence(item.get("changes", ())) if item["kind"] != "schema" else ""
+    if item.get("repeat"):
+        sentence = _("Not run again, because its idempotency key had a result.")
+    elif not (is_call or sentence):
+        sentence = ": ".join(filter(None, [capfirst(item["kind"]), summary_of(item)]))
+    user = item["actor"]["user"] if item.get("actor") else ""
+    return {
+        "index": item["index"],
+        "call": item.get("call"),
+        "time": time_of(item),
+        "call_text": call_text(item) if is_call else "",
+        "ending": ending_of(item) if is_call else "",
+        "sentence": sentence,
+        "user": user,
+        "user_name": names.get(user, ""),
+        "scheduled": item.get("scheduled", False),
+        "outcome": item.get("outcome", ""),
+        "outcome_name": OUTCOMES.get(item.get("outcome", ""), ""),
+        "reason": item.get("reason", ""),
+    }
+
+
+def viewable_user_model(request: HttpRequest) -> Any:
+    """Return the user model if the viewer may view it, and otherwise None."""
+    model = get_user_model()
+    return model if may_view(request, model) else None
+
+
+def user_names(request: HttpRequest, keys: Iterable[str]) -> dict[str, str]:
+    """Return a name for each user's key: the username if the viewer may see it, and otherwise "User 7"."""
+    names = {key: _("User %(key)s") % {"key": key} for key in keys if key}
+    if names and (model := viewable_user_model(request)) is not None:
+        valid = [key for key in names if key_as_text(model, key) is not None]
+        try:
+            names |= {str(user.pk): user.get_username() for user in model._default_manager.filter(pk__in=valid)}
+        except (DatabaseError, OverflowError, ValueError):  # raftlog.actor() accepts any text as a key
+            return names
+    return names
+
+
+def users_of(items: Iterable[dict[str, Any]]) -> list[str]:
+    return [item["actor"]["user"] for item in items if item.get("actor")]

@@ -1,0 +1,20 @@
+/* Continues a search of the Log page that has run out of time, and adds what it finds. Without it, a link does that. */
+"use strict";
+(async () => {
+    const ENOUGH_ROWS = 50, MAX_REQUESTS = 50;
+    for (let requests = 0; requests < MAX_REQUESTS; requests++) {
+        const results = document.getElementById("rl-results");
+        const link = results.querySelector("#rl-stopped a");
+        const rows = [...results.querySelectorAll("tbody tr")];
+        if (!link || rows.length >= ENOUGH_ROWS) return;
+        const response = await fetch(link.href).catch(() => null);
+        if (!response?.ok) return;
+        const page = new DOMParser().parseFromString(await response.text(), "text/html");
+        const older = page.getElementById("rl-results");
+        if (!older?.querySelector(".paginator")) return; // the login page, or a node that does not respond
+        older.querySelector("tbody").prepend(...rows);
+        if (rows.length) older.querySelector("#rl-nothing")?.remove();
+        if (!results.querySelector("#rl-newest")) older.querySelector("#rl-newest")?.remove();
+        results.replaceWith(older);
+    }
+})();
