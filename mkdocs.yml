@@ -39,6 +39,7 @@ nav:
       - Large tables: howto/large-tables.md
       - Commands: howto/commands.md
       - Mail and webhooks: howto/effects.md
+      - Actors and history: howto/history.md
       - Idempotency: howto/exactly-once.md
       - Reads: howto/reads.md
       - Change feed: howto/changes.md
