@@ -191,6 +191,7 @@ def test_staff_without_the_permission_see_and_cannot_act(browser, all_up):
     )
     assert answer.status == 403
     assert tab.open("log").status == 403
+    assert tab.open("log/1").status == 403
     unprivileged = open_tab(browser, all_up.followers[0], "unprivileged")
     assert unprivileged.open("cluster").status == 403
     tab.page.context.close()
@@ -282,10 +283,12 @@ def test_no_page_has_serious_accessibility_findings_or_scrolls_sideways_on_a_pho
     from axe_playwright_python.sync_playwright import Axe
 
     tab = open_tab(browser, all_up.followers[0])
+    tab.open("log")
+    entry = tab.page.get_attribute(".rl-log tbody th a", "href").partition("/cluster/")[2].rstrip("/")
     found = []
     for scheme, rules in (("light", {}), ("dark", {"runOnly": ["color-contrast"]})):
         tab.page.emulate_media(color_scheme=scheme)
-        for name in PAGES:
+        for name in [*PAGES, entry]:
             tab.open(name)
             options = {"resultTypes": ["violations"], **rules}
             results = Axe().run(tab.page, context={"include": [["#content"]]}, options=options).response
@@ -295,7 +298,7 @@ def test_no_page_has_serious_accessibility_findings_or_scrolls_sideways_on_a_pho
                 if each["impact"] in ("serious", "critical")
             ]
     tab.page.set_viewport_size({"width": 390, "height": 800})
-    for name in PAGES:
+    for name in [*PAGES, entry]:
         tab.open(name)
         assert tab.page.evaluate(TOO_WIDE) == 0, name
     assert found == []
