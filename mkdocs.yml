@@ -31,7 +31,7 @@ nav:
       - Is raftlog for you?: is-it-for-you.md
       - Raft in a minute: raft.md
       - A site on three nodes: tutorial.md
-      - A small shop: tutorial-shop.md
+      - A ticket service: tutorial-shop.md
       - Compatibility and limits: compatibility.md
   - How-to guides:
       - Packaged applications: howto/packaged-applications.md
@@ -39,6 +39,7 @@ nav:
       - Large tables: howto/large-tables.md
       - Commands: howto/commands.md
       - Mail and webhooks: howto/effects.md
+      - Scheduled commands: howto/scheduling.md
       - Actors and history: howto/history.md
       - Idempotency: howto/exactly-once.md
       - Reads: howto/reads.md

@@ -2,9 +2,9 @@
 
 from django.db import models
 
-from raftlog.apply.metadata.tables import AppliedIndex, IdempotencyKey
+from raftlog.apply.metadata.tables import AppliedIndex, IdempotencyKey, ScheduledCall
 
-__all__ = ["AppliedIndex", "Cluster", "IdempotencyKey", "ReplicatedModel"]
+__all__ = ["AppliedIndex", "Cluster", "IdempotencyKey", "ReplicatedModel", "ScheduledCall"]
 
 
 class ReplicatedModel(models.Model):

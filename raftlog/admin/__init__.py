@@ -9,7 +9,9 @@ from django.apps import apps
 if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone dashboard is available (links.py)
     from django.contrib import admin
 
+    from raftlog.admin.scheduled import ScheduledCallAdmin
     from raftlog.admin.site import ClusterAdmin
-    from raftlog.models import Cluster
+    from raftlog.models import Cluster, ScheduledCall
 
     admin.site.register(Cluster, ClusterAdmin)
+    admin.site.register(ScheduledCall, ScheduledCallAdmin)

@@ -12,7 +12,7 @@ from django.db.models import Model
 from django.http import HttpRequest
 
 from raftlog.admin.pages import may
-from raftlog.apply.metadata.tables import IdempotencyKey
+from raftlog.apply.metadata.tables import IdempotencyKey, ScheduledCall
 from raftlog.operations.divergence.differences import COMPUTED
 from raftlog.operations.inspection.entries import Visibility
 
@@ -35,7 +35,7 @@ def visibility_for(request: HttpRequest) -> Visibility:
 
 def may_view(request: HttpRequest, model: type[Model]) -> bool:
     """Return whether the user has the model's view or change permission, and no ModelAdmin of the model objects."""
-    if model is IdempotencyKey:  # its rows are recorded responses and results
+    if model in (IdempotencyKey, ScheduledCall):  # their rows are recorded responses, arguments and results
         return may(request, "read_arguments")
     owner: Any = model._meta.auto_created
     if owner:  # the table of a ManyToManyField

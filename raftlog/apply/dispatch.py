@@ -115,7 +115,9 @@ class Dispatcher:
         if group.term != entry.term:
             raise Refused(ApplyStatus.STALE_GROUP, "the leader has changed since the calls were started")
         for call in group.calls:
-            if call.status != SKIPPED and self._effects.sessions.lookup(client_header(call.header), entry.log_time):
+            if call.status == SKIPPED or call.is_scheduled:  # a scheduled call's row serves as its session
+                continue
+            if self._effects.sessions.lookup(client_header(call.header), entry.log_time):
                 raise Refused(ApplyStatus.STALE_GROUP, f"a call of {call.name} has ended already")
         self._calls = group.calls
 
@@ -126,7 +128,8 @@ class Dispatcher:
             result = sessions.lookup(header, entry.log_time)
         else:
             result = Result(call.status, entry.index, call.result)
-            sessions.record(header, entry.log_time, result)
+            if not call.is_scheduled:
+                sessions.record(header, entry.log_time, result)
         if result is not None:
             self._effects.outcomes.append(Outcome(call.header[KEY], *result))
 

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import datetime
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final
 
 from raftlog.client.actor import Actor
 from raftlog.utils import clock
 
-_EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
+
+# The log time of the call that is running, or 0. runner.py sets it.
+time_of_call: Final = ContextVar("raftlog_time_of_call", default=0)
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -34,4 +38,4 @@ class CommandContext:
 
         Unlike `timezone.now()`, it follows the clocks of a majority, so one host's wrong clock does not move it.
         """
-        return _EPOCH + datetime.timedelta(microseconds=self.log_time)
+        return EPOCH + datetime.timedelta(microseconds=self.log_time)

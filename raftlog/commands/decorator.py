@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
+from asgiref.sync import sync_to_async
+
 from raftlog.commands import propose as proposing
+from raftlog.commands import schedule as scheduling
 from raftlog.commands.context import CommandContext
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, Function, registry
@@ -17,7 +20,8 @@ R = TypeVar("R")
 class Command(CommandFunction, Generic[P, R]):
     """A function that the leader runs in a transaction, as returned by `@command`.
 
-    Use `propose()` to replicate a call. In a unit test or another command, call it directly.
+    Use `propose()` to replicate a call, or `schedule()` to have it run later. In a unit test or another command,
+    call it directly.
     """
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -49,6 +53,37 @@ class Command(CommandFunction, Generic[P, R]):
         """Asynchronous version of `propose()`. If you cancel it, the command may still commit."""
         return cast("R", await proposing.apropose(self, self.arguments.by_name(args, kwargs)))
 
+    def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Store a call in the replicated database, for the leader to run once. Use `with_options()` to set its time.
+
+        This is an ordinary write. Inside a command or `atomic()`, the call is stored only if that work commits.
+
+        Raises:
+            InvalidArguments: The arguments do not match the signature, or `run_after` or `key` is invalid.
+            InsideTransaction: Only another database has an open transaction, with which the call could not commit.
+        """
+        scheduling.schedule(self, self.arguments.by_name(args, kwargs))
+
+    async def aschedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Asynchronous version of `schedule()`."""
+        await sync_to_async(self.schedule)(*args, **kwargs)
+
+    def cancel(self, key: str) -> bool:
+        """Delete this command's waiting or failed call with this key. Like `schedule()`, this is an ordinary write.
+
+        Returns:
+            Whether there was such a call, which then never takes effect. False if it has taken effect already.
+
+        Raises:
+            InvalidArguments: The key is invalid.
+            InsideTransaction: As for `schedule()`.
+        """
+        return scheduling.cancel(self, key)
+
+    async def acancel(self, key: str) -> bool:
+        """Asynchronous version of `cancel()`."""
+        return await sync_to_async(self.cancel)(key)
+
     def with_options(
         self,
         *,
@@ -56,8 +91,12 @@ class Command(CommandFunction, Generic[P, R]):
         proposal_id: str = "",
         idempotency_key: str | None = None,
         idempotency_scope: str = "",
+        run_after: scheduling.RunAfter | None = None,
+        key: str | None = None,
     ) -> BoundCommand[P, R]:
-        """Set options for a proposal, as in `buy.with_options(timeout=2).propose(item_id=3)`.
+        """Set options for a call, as in `buy.with_options(timeout=2).propose(item_id=3)`.
+
+        The first four options are for `propose()`, and the last two for `schedule()`.
 
         Args:
             timeout: Seconds to wait for the result, including the time that this host takes to apply the command.
@@ -65,13 +104,23 @@ class Command(CommandFunction, Generic[P, R]):
             idempotency_key: 1 to 200 printable characters. A later proposal with the same key, from any process,
                 returns the recorded result instead of being applied.
             idempotency_scope: A namespace for the key, of up to 200 characters.
+            run_after: The cluster's time from which the call may run, as an aware datetime or as a timedelta. A
+                timedelta counts from `context.now` inside a command, and otherwise from this host's clock.
+            key: 1 to 200 printable characters. The call replaces this command's waiting or failed call with the same
+                key, and `cancel()` finds it by that key.
 
         Returns:
-            An object with `propose()` and `apropose()` methods. They raise `ValueError` for an invalid timeout or ID,
-                `InvalidArguments` for an invalid key, and `IdempotencyKeyReused` if the key belongs to another call.
+            An object with `propose()`, `apropose()`, `schedule()` and `aschedule()` methods. They raise `TypeError` for
+                an option of the other kind, `ValueError` for an invalid timeout or ID, `InvalidArguments` for an
+                invalid key, and `IdempotencyKeyReused` if the idempotency key belongs to another call.
         """
-        key = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key is not None else None
-        return BoundCommand(self, timeout=timeout, proposal_id=proposal_id, key=key)
+        name = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key is not None else None
+        of_proposal = {"timeout": timeout, "proposal_id": proposal_id or None, "key": name}
+        return BoundCommand(self, _given(of_proposal), _given({"run_after": run_after, "key": key}))
+
+
+def _given(options: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if value is not None}
 
 
 class ContextCommand(Command[P, R]):
@@ -82,19 +131,36 @@ class ContextCommand(Command[P, R]):
 
 
 class BoundCommand(Generic[P, R]):
-    """A command with proposal options. Immutable, and therefore thread-safe."""
+    """A command with options for a proposal or for a scheduled call. Immutable, and therefore thread-safe."""
 
-    def __init__(self, command: Command[P, R], **options: Any) -> None:
+    def __init__(self, command: Command[P, R], of_proposal: dict[str, Any], of_schedule: dict[str, Any]) -> None:
         self._command = command
-        self._options = options
+        self._of_proposal = of_proposal
+        self._of_schedule = of_schedule
 
     def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        arguments = self._command.arguments.by_name(args, kwargs)
-        return cast("R", proposing.propose(self._command, arguments, **self._options))
+        arguments = self._arguments_of_proposal(args, kwargs)
+        return cast("R", proposing.propose(self._command, arguments, **self._of_proposal))
 
     async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        arguments = self._command.arguments.by_name(args, kwargs)
-        return cast("R", await proposing.apropose(self._command, arguments, **self._options))
+        arguments = self._arguments_of_proposal(args, kwargs)
+        return cast("R", await proposing.apropose(self._command, arguments, **self._of_proposal))
+
+    def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        if self._of_proposal:
+            raise TypeError(f"{self._command.name}: schedule() takes only the options run_after and key")
+        scheduling.schedule(self._command, self._command.arguments.by_name(args, kwargs), **self._of_schedule)
+
+    async def aschedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
+        await sync_to_async(self.schedule)(*args, **kwargs)
+
+    def _arguments_of_proposal(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
+        if self._of_schedule:
+            raise TypeError(
+                f"{self._command.name}: propose() runs the call now, so it takes neither run_after nor key. Call "
+                "schedule(), or pass idempotency_key"
+            )
+        return self._command.arguments.by_name(args, kwargs)
 
 
 @overload

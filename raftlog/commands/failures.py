@@ -34,6 +34,7 @@ from raftlog.utils.program import migrate_command, reword
 logger = logging.getLogger("raftlog.commands")
 
 MAX_TRACEBACK: Final = 8_000  # characters that are kept from the end of a traceback
+_FIX_OR_DECLARE: Final = "Fix it, or list the exception in raises=[…]"
 
 # These keep their type without being declared.
 _KEPT: Final[dict[str, type[Exception]]] = {
@@ -71,19 +72,22 @@ def declare(kinds: Iterable[type[Exception]], where: str) -> tuple[type[Exceptio
     return declared
 
 
-def describe(command: FailedCommand, error: BaseException) -> tuple[bytes, Callable[[], None] | None]:
+def describe(
+    command: FailedCommand, error: BaseException, *, is_scheduled: bool = False
+) -> tuple[bytes, Callable[[], None] | None]:
     """Return the result of a call that has raised `error`, and a function that logs an unexpected error."""
-    if isinstance(error, command.raises):
+    if isinstance(error, command.raises) and not is_scheduled:
         return encode_failure(error, command.raises), None
     failure = describe_failure(error, command.raises)
     frames = _frames_from(command.function, error.__traceback__)
     if frames is not None:
         text = "".join(traceback.format_exception(type(error), error, frames))
         failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
-    if failure.name in _KEPT:
+    if failure.name in _KEPT and not is_scheduled:
         return msgspec.msgpack.encode(failure), None
     # The exception's message is left out, because it may quote an argument or a row (rule: secrets).
-    what = f"raised {failure.name} and was rolled back. Fix it, or list the exception in raises=[…]"
+    fix = "Run or cancel the scheduled call in the admin" if is_scheduled else _FIX_OR_DECLARE
+    what = f"raised {failure.name} and was rolled back. {fix}"
     stack = "".join(traceback.format_tb(frames))
     return msgspec.msgpack.encode(failure), partial(_log, command.name, failure.name, what, stack)
 

@@ -21,7 +21,7 @@ from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.port import GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
-from raftlog.commands import codec
+from raftlog.commands import codec, scheduled
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.hooks import Hook, hook_threads
@@ -48,7 +48,7 @@ Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None
 class Report(msgspec.Struct, array_like=True):
     """What a worker tells its node after an attempt at a batch."""
 
-    calls: list[Call] = []  # those whose `attempts` or `failure` have changed
+    calls: list[Call] = []  # those whose `attempts`, `failure` or `deadline` have changed
     problem: str = ""  # why no call can commit at the moment, or ""
     # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
     is_last: bool = False
@@ -88,6 +88,7 @@ class Group:
         self._records: list[CallRecord] = []
         self._started: list[_Started] = []  # the calls whose functions have run
         self._hooks: list[list[Hook]] = []  # for each call that has any
+        self._obsolete: list[Call] = []  # scheduled calls that are no longer due
         self._needs_new_connection = False
 
     def run(self) -> Report:
@@ -105,7 +106,7 @@ class Group:
             return self._after_transaction_has_failed(error)
         finally:
             self._close_connections()
-        return Report()
+        return Report([replace(call, deadline=0.0) for call in self._obsolete])
 
     # In the transaction
 
@@ -115,17 +116,19 @@ class Group:
         # Every other attempt does without the locks, which a long transaction may keep it from getting.
         port = port_of(self._connection).begin_group(locks_tables=attempts >= OPTIMISTIC_ATTEMPTS and attempts % 2 == 1)
         ends_at = clock.monotonic() + GROUP_TIME
-        result_bytes = 0
+        log_time, result_bytes = self._batch.log_time, 0
         with read_sessions(self._connection) as sessions:
             for call in self._batch.calls:
                 if self._records and (clock.monotonic() > ends_at or result_bytes > MAX_RESULT_BYTES):
                     break
                 if self._started and not port.can_continue():
                     break
-                if sessions.lookup(client_header(call.payload), self._batch.log_time) is not None:
-                    self._record(call, SKIPPED, b"")
+                if call.is_scheduled and not scheduled.is_due(self._connection.alias, call, log_time):
+                    self._obsolete.append(call)
+                elif not call.is_scheduled and sessions.lookup(client_header(call.payload), log_time) is not None:
+                    self._record(call, SKIPPED, b"", port)
                 elif call.failure:
-                    self._record(call, FAILED, call.failure)
+                    self._record(call, FAILED, call.failure, port)
                 elif clock.monotonic() < call.deadline:
                     result_bytes += self._run_call(call, port)
         if self._records:
@@ -137,16 +140,19 @@ class Group:
             command, body = find_command(self._commands, call.payload[HEADER_BYTES:])
         except CommandNotSupported as error:
             # This is a result like any other, so that a copy of the call that was sent earlier cannot commit.
-            self._record(call, FAILED, encode_failure(error))
+            self._record(call, FAILED, encode_failure(error), port)
             return 0
         self._started.append(_Started(call, command))
         context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
         end_call = partial(port.end_call, len(self._records))
+        alias, savepoint = self._connection.alias, port.savepoint()
+        if call.is_scheduled:
+            savepoint = scheduled.removing(alias, call, savepoint)
         with self._watch(call, command, port):
-            ended = run_call(self._connection.alias, command, body, context, port.savepoint(), end_call)
+            ended = run_call(alias, command, body, context, savepoint, end_call, is_scheduled=call.is_scheduled)
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
-        self._record(call, ended.status, ended.result, command.name, is_repeat=ended.is_repeat)
+        self._record(call, ended.status, ended.result, port, command.name, is_repeat=ended.is_repeat)
         if ended.hooks:
             self._hooks.append(ended.hooks)
         return len(ended.result)
@@ -171,7 +177,13 @@ class Group:
         if call.attempts < MAX_ATTEMPTS and _is_conflict(ended.error):
             raise _RollBack(ended.error, is_conflict=True)
 
-    def _record(self, call: Call, status: int, result: bytes, name: str = "", *, is_repeat: bool = False) -> None:
+    def _record(
+        self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "", *, is_repeat: bool = False
+    ) -> None:
+        if call.is_scheduled and status == FAILED:
+            with port.savepoint():
+                scheduled.record_failure(self._connection.alias, call, result, self._batch.log_time)
+                port.end_call(len(self._records))
         header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
         name = name or codec.name_of_command(body)
         self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result, is_repeat))
@@ -199,7 +211,7 @@ class Group:
         return is_of_host and not _is_conflict(error)
 
     def _fail(self, started: _Started, error: BaseException) -> Report:
-        ended = failed(started.command, error)
+        ended = failed(started.command, error, is_scheduled=started.call.is_scheduled)
         if ended.hooks:
             hook_threads.submit(ended.hooks)
         return Report([replace(started.call, failure=ended.result)])

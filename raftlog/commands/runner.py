@@ -23,7 +23,7 @@ from raftlog.client import actor
 from raftlog.client.in_command import in_command
 from raftlog.commands import codec, failures, idempotency
 from raftlog.commands.codec import CommandBody
-from raftlog.commands.context import CommandContext
+from raftlog.commands.context import CommandContext, time_of_call
 from raftlog.commands.hooks import Hook
 from raftlog.commands.locale import activate
 from raftlog.commands.other_databases import other_databases_read_only
@@ -83,12 +83,15 @@ def run_call(
     context: CommandContext,
     savepoint: AbstractContextManager[None],
     check_changes: Callable[[], None],
+    *,
+    is_scheduled: bool = False,
 ) -> Ended:
     """Run a call. Raises only Interrupted.
 
     Args:
         savepoint: atomic(), or GroupPort.savepoint().
         check_changes: Called after the function has returned. It raises the error of a deferred constraint.
+        is_scheduled: See failed().
     """
     connection: Any = connections[alias]
     first_hook = len(connection.run_on_commit)
@@ -107,18 +110,21 @@ def run_call(
         raise
     except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
         del connection.run_on_commit[first_hook:]
-        return failed(command, error)
+        return failed(command, error, is_scheduled=is_scheduled)
     return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks], is_repeat=is_repeat)
 
 
-def failed(command: CommandFunction, error: BaseException) -> Ended:
-    """Return the end of a call whose function or commit has raised `error`."""
+def failed(command: CommandFunction, error: BaseException, *, is_scheduled: bool = False) -> Ended:
+    """Return the end of a call whose function or commit has raised `error`.
+
+    A scheduled call has no caller who could handle an exception, so each of its exceptions counts as unexpected.
+    """
     reported = error
     if isinstance(error, DatabaseError) and lacks_schema(error):
         reported = NotMigrated(
             f"the command {command.name!r} uses a table or column that is missing from the replicated database: {error}"
         )
-    result, log = failures.describe(command, reported)
+    result, log = failures.describe(command, reported, is_scheduled=is_scheduled)
     return Ended(FAILED, result, [Hook(command.name, log)] if log else [], error)
 
 
@@ -153,6 +159,7 @@ def _own_blocks_only(connection: Any) -> Iterator[None]:
 def _call(alias: str, command: CommandFunction, body: CommandBody, context: CommandContext) -> tuple[bytes, bool]:
     """Return the encoded result, and whether it is that of an earlier call with the same idempotency key."""
     in_command.set(True)
+    time_of_call.set(context.log_time)
     keyed = body.keyed
     recorded = idempotency.find(alias, keyed, context.log_time) if keyed is not None else None
     if recorded is not None and not recorded.has_expired:

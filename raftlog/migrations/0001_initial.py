@@ -1,4 +1,4 @@
-"""This migration makes the table of IdempotencyKey. AppliedIndex and Cluster get no table from Django."""
+"""Makes the tables of IdempotencyKey and ScheduledCall. AppliedIndex and Cluster get none from Django."""
 
 from django.db import migrations, models
 
@@ -35,6 +35,23 @@ class Migration(migrations.Migration):
                 ("log_time", models.BigIntegerField(db_index=True)),
                 ("result", models.BinaryField()),
             ],
+        ),
+        migrations.CreateModel(
+            "ScheduledCall",
+            [
+                ("id", models.BigAutoField(primary_key=True, serialize=False)),
+                ("command", models.TextField()),
+                ("key", models.CharField(max_length=200, null=True)),
+                ("body", models.BinaryField()),
+                ("run_after", models.BigIntegerField()),
+                ("failed_at", models.BigIntegerField(default=0)),
+                ("failure", models.BinaryField(default=b"")),
+            ],
+            {
+                "default_permissions": ("change", "delete", "view"),
+                "constraints": [models.UniqueConstraint(fields=["key", "command"], name="raftlog_scheduledcall_key")],
+                "indexes": [models.Index(fields=["failed_at", "run_after", "id"], name="raftlog_scheduledcall_due")],
+            },
         ),
         migrations.CreateModel(
             "Cluster",

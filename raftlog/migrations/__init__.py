@@ -1,1 +1,1 @@
-"""Migrations create only the table of IdempotencyKey. apply/metadata/tables.py creates the others."""
+"""Migrations create the tables of IdempotencyKey and ScheduledCall. apply/metadata/tables.py creates the others."""

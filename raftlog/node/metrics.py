@@ -181,6 +181,8 @@ def _counters(status: NodeStatus, counts: Mapping[str, int], refusals: Refused) 
     yield _counts("raftlog_refused_connections", "Connections refused, by reason.", ["reason"], refusals["connections"])
     yield _counts("raftlog_refused_frames", "Frames refused, by reason.", ["reason"], refusals["frames"])
     yield GaugeMetricFamily("raftlog_sessions", "Client sessions that are open.", counts["sessions"])
+    text = "Scheduled calls that have failed, up to 1,000. Only the leader counts them."
+    yield GaugeMetricFamily("raftlog_failed_scheduled_calls", text, counts["failed_scheduled_calls"])
     yield from _snapshots(status.snapshots)
 
 

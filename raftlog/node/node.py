@@ -23,6 +23,7 @@ from raftlog.apply.metadata.position import check_position
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, HAS_NOTIFICATIONS, NEEDS_ONLY_PRIMARY, has_flags
+from raftlog.commands import scheduled
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, DiskFull
 from raftlog.node import markers
@@ -38,6 +39,7 @@ from raftlog.node.validation import check_entry
 from raftlog.node.worker.dispatcher import CommandDispatcher
 from raftlog.node.worker.in_process import InProcessWorker
 from raftlog.node.worker.interface import Worker
+from raftlog.node.worker.scheduler import Scheduler, warn_that_nothing_is_scheduled
 from raftlog.operations.ask import Connections, client_tls
 from raftlog.operations.backup.make import describe_applied
 from raftlog.operations.backup.newest import NewestBackup
@@ -84,11 +86,6 @@ POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
 MAX_PAYLOAD_BYTES = 64 << 20  # the largest command. It leaves room in a message of MAX_MESSAGE_BYTES
 
 
-def _is_urgent(payload: bytes) -> bool:
-    """Return whether somebody may wait for an entry without telling this node. The worker waits for a new session."""
-    return payload[0] == OPEN_SESSION or has_flags(HAS_NOTIFICATIONS | CHANGES_PRIMARY, payload)
-
-
 class Node:
     """One member of the cluster. A single thread calls start() and stop(), once each. The rest is thread-safe.
 
@@ -98,6 +95,7 @@ class Node:
         channel_factory: creates connections to peers, instead of WebSockets.
         keeps_backups: whether to make backups and archive entries as configured in the settings.
         worker: runs the commands, instead of a thread of this process.
+        runs_scheduled_calls: False for a process that acts as the node only while it writes.
     """
 
     # Creates connections to peers. The demo substitutes a class that can delay messages.
@@ -111,6 +109,7 @@ class Node:
         channel_factory: ChannelFactory | None = None,
         keeps_backups: bool = False,
         worker: Worker | None = None,
+        runs_scheduled_calls: bool = True,
     ) -> None:
         self.settings = settings
         # These five, and `_storage`, do not exist until start() sets them.
@@ -142,7 +141,9 @@ class Node:
         self._storage: Storage
         self._started_at = clock.monotonic()
         self._worker = worker
-        # These two are None until start(), or if the node has no database.
+        self._runs_scheduled_calls = runs_scheduled_calls
+        # These three are None until start(), or if the node has no database.
+        self._scheduler: Scheduler | None = None
         self._commands: CommandDispatcher | None = None
         self._features: Features | None = None
         self._supervisor: Any = None  # the PrimarySupervisor, on PostgreSQL
@@ -285,8 +286,9 @@ class Node:
         }
 
     def counts(self) -> dict[str, int]:
-        """Return the counters since startup and the number of open client sessions, for metrics."""
-        return self.history.counts | {"sessions": self._count_sessions()}
+        """Return the counters since startup, and the numbers of sessions and of failed scheduled calls."""
+        failed_calls = self._scheduler.failed_calls if self._scheduler is not None else 0
+        return self.history.counts | {"sessions": self._count_sessions(), "failed_scheduled_calls": failed_calls}
 
     # Assembly
 
@@ -351,10 +353,15 @@ class Node:
         if isinstance(machine, DatabaseStateMachine):
             service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings))
             service.state.lease.marks_of_transaction = marks_of_transaction
-            service.state.apply_pace.is_urgent = _is_urgent
+            service.state.apply_pace.is_urgent = self._is_urgent
             self._commands = CommandDispatcher(service, self._worker or InProcessWorker(settings.database, service))
             self.activity.running_commands = self._commands.running
             self.components.append(self._commands)
+            if self._runs_scheduled_calls:
+                self._scheduler = Scheduler(service, settings.database)
+                self.components.append(self._scheduler)
+            else:
+                warn_that_nothing_is_scheduled(service)
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 
@@ -444,6 +451,15 @@ class Node:
 
     # Callbacks, which run on the thread of the calling component or connection
 
+    def _is_urgent(self, payload: bytes) -> bool:
+        """Return whether somebody may wait for an entry without telling this node.
+
+        The worker waits for a new session, and the leader's scheduler for a call that may be due at once.
+        """
+        if payload[0] == OPEN_SESSION or has_flags(HAS_NOTIFICATIONS | CHANGES_PRIMARY, payload):
+            return True
+        return self.is_leader() and scheduled.may_change(payload)
+
     def _has_diverged(self, divergence: Divergence) -> None:
         signals.send_logged(signals.divergence_found, logger, sender=self, divergence=divergence)
 
@@ -474,6 +490,8 @@ class Node:
             self.history.note_event(event)
             if self._supervisor is not None:
                 self._supervisor.wake()
+            if self._scheduler is not None:
+                self._scheduler.wake()
             if isinstance(event, ConfigurationChanged):
                 with contextlib.suppress(OSError):
                     markers.note_voters(self._storage, self.service.state.raft)

@@ -368,7 +368,7 @@ class HostProposer:
         """Start the node, or return None if `raft run` took over the queue, the queue expired, or a fork is pending."""
         from raftlog.node.node import Node  # most processes are only clients of `raft run`
 
-        node = Node(self.settings)
+        node = Node(self.settings, runs_scheduled_calls=False)
         return node if node.start_or_wait(self._keep_waiting, self._refuse_several_voters) else None
 
     def _refuse_several_voters(self, raft: Raft) -> None:

@@ -12,20 +12,23 @@ from __future__ import annotations
 import datetime
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from math import inf
 from typing import Any, Final, NamedTuple
 
 import msgspec
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.utils import DatabaseError
 
-from raftlog.apply.introspection import is_inside_transaction
+from raftlog.apply.introspection import has_table, is_inside_transaction
+from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
+from raftlog.commands import scheduled
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.hooks import Hook, run_hooks
@@ -36,7 +39,8 @@ from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.inspection.history import LoggedCall
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome
+from raftlog.raft.server.calls import Call
+from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.utils import clock
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
@@ -59,7 +63,7 @@ class Proposed(NamedTuple):
 class Inline:
     """A context manager that applies commands immediately. Use one at a time, from one thread at a time.
 
-    Log time (`context.now`) stands still unless you call travel() or reset().
+    Log time (`context.now`) stands still unless you call travel() or reset(). Scheduled calls run only in travel().
 
     Args:
         alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
@@ -72,7 +76,7 @@ class Inline:
         self.alias = alias or limits().alias
         self.entries: list[Proposed] = []
         self._logged_calls: list[LoggedCall] = []
-        self._log_time = self._began_at = clock.wall_microseconds()
+        self.log_time = self._began_at = clock.wall_microseconds()
         self._last_index = 0  # of the last command started, if any; reset() keeps this and `_results`
         self._results: dict[bytes, Outcome] = {}  # by proposal key
         # Failures for upcoming proposals: the exception, and whether the command is applied anyway.
@@ -97,17 +101,26 @@ class Inline:
     @property
     def now(self) -> datetime.datetime:
         """The `context.now` of the next command."""
-        return _EPOCH + datetime.timedelta(microseconds=self._log_time)
+        return _EPOCH + datetime.timedelta(microseconds=self.log_time)
 
-    def travel(self, seconds: float) -> datetime.datetime:
-        """Move log time forward by `seconds`, and return the new value of `now`.
+    def travel(self, seconds: float | datetime.timedelta) -> datetime.datetime:
+        """Move log time forward, and return the new value of `now`.
+
+        Each scheduled call that becomes due on the way runs at its own time, and is added to `entries`. That includes
+        the calls that those schedule. `travel(0)` runs the calls that are due already.
 
         Raises:
             ValueError: `seconds` is negative.
         """
+        if isinstance(seconds, datetime.timedelta):
+            seconds = seconds.total_seconds()
         if seconds < 0:
             raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
-        self._log_time += round(seconds * 1_000_000)
+        end = self.log_time + round(seconds * 1_000_000)
+        while self._has_scheduled_calls() and (due_at := scheduled.next_time(self.alias)) <= end:
+            self.log_time = max(self.log_time, int(due_at))
+            self._run_scheduled(*scheduled.due_calls(self.alias, self.log_time, limit=1))
+        self.log_time = end
         return self.now
 
     def fail_next(self, failure: type[Exception] | Exception, *, applied: bool = False, times: int = 1) -> None:
@@ -141,7 +154,7 @@ class Inline:
 
     def reset(self) -> None:
         """Clear the entries and pending failures, and reset log time, for another test on the same data."""
-        self._log_time = self._began_at
+        self.log_time = self._began_at
         self.entries.clear()
         self._logged_calls.clear()
         self._failures.clear()
@@ -209,20 +222,38 @@ class Inline:
 
     # One command
 
+    def _has_scheduled_calls(self) -> bool:
+        """A test that has made its own database may lack the table."""
+        return has_table(connections[self.alias], ScheduledCall._meta.db_table)
+
+    def _run_scheduled(self, call: Call) -> None:
+        hooks: list[Hook] = []
+        with self._lock:
+            outcome = self._run(call.payload, hooks)
+            if outcome.status == FAILED:
+                scheduled.record_failure(self.alias, call, outcome.result, self.log_time)
+        run_hooks(hooks)
+
     def _run(self, payload: bytes, hooks: list[Hook]) -> Outcome:
         """Run a call, and add its hooks, which Django would drop with the test's transaction."""
+        call = Call(payload, deadline=inf)
         command, body = find_command(registry, payload[HEADER_BYTES:])
         self._last_index += 1
-        context = CommandContext(command=command.name, term=TERM, log_time=self._log_time)
+        context = CommandContext(command=command.name, term=TERM, log_time=self.log_time)
         with self._commits.paused():
-            savepoint, check_changes = transaction.atomic(self.alias), connections[self.alias].check_constraints
-            ended = run_call(self.alias, command, body, context, savepoint, check_changes)
+            savepoint: AbstractContextManager[None] = transaction.atomic(self.alias)
+            check_changes = connections[self.alias].check_constraints
+            if call.is_scheduled:
+                savepoint = scheduled.removing(self.alias, call, savepoint)
+            ended = run_call(
+                self.alias, command, body, context, savepoint, check_changes, is_scheduled=call.is_scheduled
+            )
         if isinstance(ended.error, KeyboardInterrupt):
             raise ended.error
         hooks += ended.hooks
         header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
         record = CallRecord(header, command.name, encoded, ended.status, ended.result, ended.is_repeat)
-        self._logged_calls.append(((self._last_index, 0), self._log_time, record))
+        self._logged_calls.append(((self._last_index, 0), self.log_time, record))
         arguments = body.arguments
         with suppress(Exception):  # the call has failed with the same exception
             arguments = command.arguments.receive(arguments)
@@ -239,7 +270,7 @@ class DefaultInline(Inline):
     def _running_calls(self) -> Iterator[None]:
         # A test's open transaction may hold the write lock for which another thread's command is waiting.
         with nullcontext() if connections[self.alias].in_atomic_block else self._lock:
-            self._log_time = max(self._log_time, clock.wall_microseconds())
+            self.log_time = max(self.log_time, clock.wall_microseconds())
             yield
             self.entries.clear()
             self._logged_calls.clear()

@@ -69,6 +69,17 @@ def test_a_call_that_misbehaves_fails_alone_and_the_others_take_effect_once(clus
     assert marks(cluster, f"hook of {way}") == 0
 
 
+@pytest.mark.parametrize(("way", "error"), [("sleep", "CommandTimedOut"), ("exit", "CommandCrashed")])
+def test_a_scheduled_call_that_ends_its_worker_is_kept_as_failed(cluster, way, error):
+    run = cluster.followers[0].application.run
+    assert run(f"misbehave.with_options(key='k').schedule({way!r})") is None
+    assert run(f"add.schedule(name='after {way}')") is None
+    wait_until(lambda: count(cluster.followers[0], f"after {way}") == 1)
+    failures = "[bytes(each) for each, in run('SELECT failure FROM raftlog_scheduledcall')]"
+    assert error in run(f"str({failures})")
+    assert run("misbehave.cancel('k')") is True
+
+
 def test_the_error_of_a_time_limit_names_the_limit_the_fix_and_the_line(cluster):
     leader = cluster.leader
     answer = cluster.followers[0].application.run("misbehave.propose('loop')")

@@ -18,6 +18,10 @@ pytestmark = pytest.mark.processes
 
 TIMEOUT = 120
 DELETE = "from benchmarks.site.models import Row; Row.objects.all().delete()"
+WRITE_ROW = "from datetime import timedelta; from benchmarks.site.commands import write_row; write_row"
+SCHEDULE = f"{WRITE_ROW}.with_options(run_after=timedelta(days=1), key='k').schedule(value='scheduled')"
+CANCEL = f"{WRITE_ROW}.cancel('k')"
+MAKE_DUE = "from raftlog.models import ScheduledCall; assert ScheduledCall.objects.update(run_after=1) == 1"
 CREATE = "Row.objects.create(id=1, value='stock')"
 
 
@@ -114,9 +118,10 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     assert "Verified:" in verified
     writer = Writer(a)
     writer.write("five", "six")
+    a.shell(SCHEDULE)
     before = datetime.now(UTC) + timedelta(seconds=1)
     time.sleep(2)  # log time is the leader's clock, which is near this one
-    a.shell(DELETE)
+    a.shell(f"{DELETE}; {CANCEL}")
     writer.write("too late")
     written = cluster.wait_all_applied(TIMEOUT)
     assert rows(a) == ["too late"]
@@ -137,6 +142,10 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     Writer(c).write("seven")
     cluster.wait_all_applied(TIMEOUT)
     assert rows(a) == rows(c) == ["five", "four", "one", "seven", "six", "three", "two"]
+    a.shell(MAKE_DUE)  # the call that was waiting then is back
+    wait_until(lambda: rows(c).count("scheduled") == 1, "the scheduled call has run")
+    a.shell("from benchmarks.site.models import Row; Row.objects.filter(value='scheduled').delete()")
+    cluster.wait_all_applied(TIMEOUT)
 
 
 def out_of_the_cluster_and_into_another(cluster, a, c):

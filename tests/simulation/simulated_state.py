@@ -87,7 +87,7 @@ class SimulatedState(ConsensusState):
     def step(self, message: RaftMessage, now: float) -> None:
         self.raft.step(message, now)
 
-    def _log_time(self, now: float) -> int:
-        log_time = super()._log_time(now)
+    def log_time(self, now: float) -> int:
+        log_time = super().log_time(now)
         self.check_log_time(log_time)
         return log_time

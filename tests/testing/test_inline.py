@@ -15,6 +15,7 @@ from raftlog.client import propose
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.registry import registry
+from raftlog.models import ScheduledCall
 from raftlog.testing.django import RaftInlineMixin, RaftInlineTestCase
 from raftlog.testing.inline import Inline
 from tests.apply.conftest import default_database, make_tables, project_database  # noqa: F401
@@ -310,3 +311,27 @@ def test_the_history_has_the_calls_of_the_test(raft_inline):
     assert (added.actor.user, added.outcome, refused.outcome, refused.time) == ("7", "succeeded", "failed", later)
     for options in ({"since": added.position}, {"since": later}, {"commands": [take]}):
         assert [call.position for call in raftlog.history(**options)] == [refused.position]
+
+
+@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqlite, django_db_blocker, new_command):
+    def tick(context, left: int) -> datetime.datetime:
+        if not left:
+            raise OutOfStock
+        ticks.with_options(run_after=datetime.timedelta(seconds=10)).schedule(left - 1)
+        return context.now
+
+    ticks = new_command(tick, takes_context=True)
+    with django_db_blocker.unblock(), (replicated_sqlite if vendor == "sqlite" else replicated_postgresql)():
+        with connection.schema_editor() as editor:
+            editor.create_model(ScheduledCall)
+        with inline_in_a_test() as inline:
+            start = inline.now
+            ticks.with_options(run_after=datetime.timedelta(seconds=5)).schedule(2)
+            inline.travel(4.9)
+            assert inline.entries == []
+            assert inline.travel(datetime.timedelta(seconds=95.1)) == start + datetime.timedelta(seconds=100)
+            *ran, failed = inline.entries
+            assert [(entry.result - start).seconds for entry in ran] == [5, 15]
+            assert "OutOfStock" in str(failed.error)
+            assert ScheduledCall.objects.get().failed_at

@@ -1,7 +1,7 @@
 """Django models for raftlog's own tables in the replicated database, and the code that creates those tables.
 
 Migrations do not manage the apply metadata (applied.py). Each node creates those tables at startup, and the row records
-their version. IdempotencyKey is an ordinary model. The functions use the calling thread's connection.
+their version. IdempotencyKey and ScheduledCall are ordinary models. The functions use the calling thread's connection.
 """
 
 from __future__ import annotations
@@ -89,6 +89,31 @@ class IdempotencyKey(models.Model):
 
     def __str__(self) -> str:
         return f"{self.scope} {self.key}".strip()
+
+
+class ScheduledCall(models.Model):
+    """A call of a command that waits for its time, or has failed (commands/scheduled.py). An ordinary table too."""
+
+    id: models.BigAutoField[int, int] = models.BigAutoField(primary_key=True)
+    # The name of the command, and the key by which its call is replaced or cancelled, if any.
+    command: models.TextField[str, str] = models.TextField()
+    key: models.CharField[str | None, str | None] = models.CharField(max_length=200, null=True)  # noqa: DJ001
+    # The encoded call, as in a proposal.
+    body: models.BinaryField[bytes, bytes] = models.BinaryField()
+    # Log times, in microseconds since the epoch. `failed_at` is 0 while the call waits.
+    run_after: models.BigIntegerField[int, int] = models.BigIntegerField()
+    failed_at: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
+    # The encoded Failure, or b"".
+    failure: models.BinaryField[bytes, bytes] = models.BinaryField(default=b"")
+
+    class Meta:
+        app_label = "raftlog"
+        default_permissions = ("change", "delete", "view")
+        constraints = (models.UniqueConstraint(fields=["key", "command"], name="raftlog_scheduledcall_key"),)
+        indexes = (models.Index(fields=["failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),)
+
+    def __str__(self) -> str:
+        return f"{self.command} #{self.pk}"
 
 
 def ensure_tables(alias: str) -> None:

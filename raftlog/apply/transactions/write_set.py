@@ -19,7 +19,7 @@ from typing import Annotated, Any, Final, get_args
 import msgspec
 
 from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
-from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS, client_header
+from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS, is_scheduled
 
 FORMAT: Final = 1
 HASH_BYTES: Final = 16
@@ -342,7 +342,7 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
     @property
     def is_scheduled(self) -> bool:
         """Whether no session has proposed it."""
-        return not any(client_header(self.header).session)
+        return is_scheduled(self.header)
 
 
 class _CallBody(msgspec.Struct, array_like=True):

@@ -76,7 +76,7 @@ class CommandDispatcher(Component):
                     continue
                 set_status(f"running up to {len(batch.calls)} calls")
                 if problem := self._run(batch):
-                    self._report(problem, is_lasting=delay == LAST_RETRY)
+                    self._note_problem(problem, is_lasting=delay == LAST_RETRY)
                     self.stopping.wait(delay)
                 delay = min(2 * delay, LAST_RETRY) if problem else FIRST_RETRY
 
@@ -99,8 +99,11 @@ class CommandDispatcher(Component):
                 self._queue.update(report.calls)
         return report.problem
 
-    def _report(self, problem: str, *, is_lasting: bool) -> None:
+    def _note_problem(self, problem: str, *, is_lasting: bool) -> None:
         """Every change of leader fails a batch or two, so only a lasting problem is a warning."""
+        if is_lasting:  # a scheduled call has no deadline, and its table may be the problem
+            with self._state.monitor:
+                self._queue.remove_scheduled()
         text = "commands could not commit, and will be run again: %s. If this continues, run `manage.py raft status`"
         fields = log_fields("commands_held_up", node=self._node_id, reason=problem)
         logger.log(logging.WARNING if is_lasting else logging.INFO, text, problem, extra=fields)

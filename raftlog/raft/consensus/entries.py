@@ -56,6 +56,7 @@ TIME_SET_BACK_PAYLOAD: Final = bytes([TIME_SET_BACK])
 _HEADER: Final = struct.Struct(">B16sQQ")
 HEADER_BYTES: Final = _HEADER.size  # 33: kind and header
 KEY: Final = slice(1, 25)  # session and sequence
+NO_SESSION: Final = bytes(16)  # in the header of a scheduled call, which has no caller (rule: scheduled calls)
 
 
 class ClientHeader(NamedTuple):
@@ -79,6 +80,11 @@ def client_header(payload: bytes) -> ClientHeader:
     if len(payload) < HEADER_BYTES or payload[0] not in CLIENT_KINDS:
         raise MalformedEntry(f"a payload of {len(payload)} bytes and kind {payload[:1].hex()} has no client header")
     return ClientHeader._make(_HEADER.unpack_from(payload))
+
+
+def is_scheduled(payload: bytes) -> bool:
+    """Return whether a call, or its header, is that of a scheduled call."""
+    return payload.startswith(NO_SESSION, KEY.start)
 
 
 def proposal_key(session: bytes, sequence: int) -> bytes:

@@ -2,7 +2,8 @@
 
 A call is a COMMAND payload. It is never appended itself. The worker runs a batch of calls in one transaction, whose
 entry lists them, and applying that entry gives each call its outcome. A call leaves the queue with its outcome, at its
-deadline, or when the leader changes, after which its caller's node sends it to the new leader.
+deadline, or when the leader changes, after which its caller's node sends it to the new leader. A scheduled
+call has no caller, and the leader's scheduler adds it again for as long as it is due.
 
 Monitor: held, in every method of CallQueue.
 """
@@ -14,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.consensus.entries import KEY, is_scheduled
 
 MAX_CALLS: Final = 64  # in one batch
 MAX_BYTES: Final = 1 << 20  # of the payloads in one batch. A larger call has a batch of its own
@@ -33,6 +34,10 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
     @property
     def key(self) -> bytes:
         return self.payload[KEY]
+
+    @property
+    def is_scheduled(self) -> bool:
+        return is_scheduled(self.payload)
 
 
 class CallBatch(msgspec.Struct, array_like=True, frozen=True):
@@ -55,6 +60,10 @@ class CallQueue:
 
     def __len__(self) -> int:
         return len(self._calls)
+
+    @property
+    def has_scheduled(self) -> bool:
+        return any(call.is_scheduled for call in self._calls.values())
 
     def add(self, payload: bytes, deadline: float, sender: str) -> None:
         key = payload[KEY]
@@ -92,6 +101,10 @@ class CallQueue:
         for key in keys:
             if key in self._calls and key not in self._resent:
                 self._remove(key)
+
+    def remove_scheduled(self) -> None:
+        for call in [call for call in self._calls.values() if call.is_scheduled]:
+            self._remove(call.key)
 
     def clear(self) -> None:
         for key in list(self._calls):

@@ -51,8 +51,9 @@ from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.log.interface import HardStateStore, LogStore
 from raftlog.raft.server import ports
 from raftlog.raft.server.apply_pace import ApplyPace
-from raftlog.raft.server.calls import CallBatch
+from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.raft.server.deferred import DeferredCalls, run
+from raftlog.raft.server.entry_watch import EntryWatch
 from raftlog.raft.server.files import FileProgress
 from raftlog.raft.server.lease_publisher import LeasePublisher
 from raftlog.raft.server.log_writer import Impairment, LogWriter
@@ -103,10 +104,11 @@ class ConsensusState(LogWriter):
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
         self.files = FileProgress(raft)
         self.coordinator = Coordinator(raft, wall_clock(), self.files.has)
-        self.proposals = Proposals(raft, self.coordinator.locks, self._log_time, max_waiting_proposals)
+        self.proposals = Proposals(raft, self.coordinator.locks, self.log_time, max_waiting_proposals)
         # Raises InvalidEntry for a payload that must not be appended. node/node.py sets it before the threads start.
         self.check_entry: Callable[[bytes], object] = client_header
         self.apply_pace = ApplyPace()
+        self.entry_watch: EntryWatch | None = None  # that of the scheduler, if the node has a database
         self.lease = LeasePublisher(raft, monitor.monotonic)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
@@ -395,14 +397,27 @@ class ConsensusState(LogWriter):
             deferred += self._coordinate(now) + self.process_ready(now)
         return deferred
 
-    # The commands thread
+    # The commands thread and the scheduler thread
 
     def take_calls(self, now: float) -> CallBatch | None:
         """Return the next batch for this leader's worker, or None if no call is waiting. Monitor: held."""
         queue = self.proposals.calls
         if not queue or self.raft.role is not Role.LEADER or not (calls := queue.take(now)):
             return None
-        return CallBatch(self.raft.current_term, self._log_time(now), calls)
+        return CallBatch(self.raft.current_term, self.log_time(now), calls)
+
+    def queue_scheduled_calls(self, term: int, calls: list[Call]) -> None:
+        """Add calls behind those that are waiting, unless this server no longer leads in `term`. Monitor: held."""
+        queue = self.proposals.calls
+        if queue is not None and self.raft.role is Role.LEADER and self.raft.current_term == term:
+            for call in calls:
+                queue.add(call.payload, call.deadline, sender="")
+            self.command_work.notify()
+
+    def log_time(self, now: float) -> int:
+        """The time that new entries carry (raft/consensus/clocks.py). Monitor: held."""
+        self.raft.set_wall_clock(self._wall_clock(), now)
+        return self.raft.next_log_time(now)
 
     # The state machine thread
 
@@ -424,6 +439,8 @@ class ConsensusState(LogWriter):
         proposals = self.proposals
         if proposals.calls:
             proposals.calls.answered(outcome.key for outcome in outcomes)
+        if self.entry_watch is not None:
+            self.entry_watch.advance(self.raft, index)
         if self.raft.leader_epoch:
             outcomes = [
                 replace(outcome, is_on_primary=True) for outcome in outcomes if proposals.is_awaited(outcome.key)
@@ -481,11 +498,6 @@ class ConsensusState(LogWriter):
         return self.proposals.end_all(error, text) + self.coordinator.stop(ClaimAnswer(status, reason=text))
 
     # Internals
-
-    def _log_time(self, now: float) -> int:
-        """The time that new entries carry (raft/consensus/clocks.py). Monitor: held."""
-        self.raft.set_wall_clock(self._wall_clock(), now)
-        return self.raft.next_log_time(now)
 
     def _route(self, *answers: PeerMessage | None) -> DeferredCalls:
         """Return the calls that send these responses, each over its recipient's newest connection. Monitor: held."""

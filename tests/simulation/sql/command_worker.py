@@ -47,7 +47,7 @@ class WatchedQueue(CallQueue):
 
     def add(self, payload: bytes, deadline: float, sender: str) -> None:
         super().add(payload, deadline, sender)
-        self.arrivals[payload[KEY]] = self._node.state._log_time(self._node.local_now())
+        self.arrivals[payload[KEY]] = self._node.state.log_time(self._node.local_now())
 
 
 class Hooks:

@@ -1,0 +1,195 @@
+"""The "Scheduled calls" pages: the waiting and failed calls, which a member of the staff can run or cancel."""
+
+from __future__ import annotations
+
+import datetime
+from typing import Any, ClassVar, Final
+
+import msgspec
+from django.contrib import admin
+from django.contrib.admin.actions import delete_selected
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.db.models import QuerySet
+from django.http import HttpRequest, HttpResponse
+from django.template.response import TemplateResponse
+from django.utils import formats, timezone
+from django.utils.html import format_html
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext
+
+from raftlog.apply.failures import read_failure
+from raftlog.apply.metadata.tables import ScheduledCall
+from raftlog.commands import codec, scheduled
+from raftlog.commands.context import EPOCH
+from raftlog.commands.registry import registry
+from raftlog.conf import load_settings
+from raftlog.utils import clock
+
+LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
+CONFIRMED_CALLS: Final = 20  # that the confirmation page names
+
+Calls = QuerySet[ScheduledCall]
+
+
+class StateFilter(admin.SimpleListFilter):
+    title = _("state")
+    parameter_name = "state"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Any]]:
+        return [("waiting", _("Waiting")), ("failed", _("Failed"))]
+
+    def queryset(self, request: HttpRequest, queryset: Calls) -> Calls:
+        states = {"waiting": queryset.filter(failed_at=0), "failed": queryset.filter(failed_at__gt=0)}
+        return states.get(self.value() or "", queryset)
+
+
+class CommandFilter(admin.SimpleListFilter):
+    """Offers this release's commands, because asking the table for its names would read all of it."""
+
+    title = _("command")
+    parameter_name = "command"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Any]]:
+        return [(name, name) for name in registry.known()]
+
+    def queryset(self, request: HttpRequest, queryset: Calls) -> Calls:
+        return queryset.filter(command=self.value()) if self.value() else queryset
+
+
+class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+    """Keys, arguments, actors and messages require the permission `read_arguments` (rule: secrets)."""
+
+    actions = ("run_now", "delete_selected")
+    list_filter = (StateFilter, CommandFilter)
+    ordering = ("failed_at", "run_after", "pk")  # as in the table's index
+    sortable_by = ()
+    show_full_result_count = False
+    show_facets = admin.ShowFacets.NEVER
+    search_help_text = _("Finds the calls with exactly this key.")
+    change_form_template = "admin/raftlog/scheduledcall/call.html"
+
+    class Media:
+        css: ClassVar = {"all": ["raftlog/scheduled.css"]}
+
+    def get_queryset(self, request: HttpRequest) -> Calls:
+        return super().get_queryset(request).using(load_settings().database)
+
+    def get_list_display(self, request: HttpRequest) -> tuple[str, ...]:
+        return ("__str__", "due", "state", *(("key", "short_arguments") if _may_read_arguments(request) else ()))
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
+        private = ("key", "arguments", "actor", *(("traceback",) if obj and obj.failed_at else ()))
+        return ("command", "due", "state", *(private if _may_read_arguments(request) else ()))
+
+    def get_search_fields(self, request: HttpRequest) -> tuple[str, ...]:
+        return ("key__exact",) if _may_read_arguments(request) else ()
+
+    def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
+        """A filter in the URL, such as `key__startswith`, would reveal a hidden value character by character."""
+        return lookup in (StateFilter.parameter_name, CommandFilter.parameter_name)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """A call cannot be edited. The model's change permission allows running it."""
+        return False
+
+    def has_run_permission(self, request: HttpRequest) -> bool:
+        return super().has_change_permission(request)
+
+    def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
+        context["has_run_permission"] = self.has_run_permission(request)
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    # Columns
+
+    @admin.display(description=_("run after"))
+    def due(self, call: ScheduledCall) -> str:
+        return _formatted(call.run_after)
+
+    @admin.display(description=_("state"))
+    def state(self, call: ScheduledCall) -> str:
+        if not call.failed_at:
+            return str(_("Waiting"))
+        name = read_failure(bytes(call.failure)).name.rpartition(".")[2]
+        text = _("Failed with %(error)s at %(time)s") % {"error": name, "time": _formatted(call.failed_at)}
+        return format_html('<span class="rl-failed">{}</span>', text)
+
+    @admin.display(description=_("arguments"))
+    def short_arguments(self, call: ScheduledCall) -> str:
+        text = ", ".join(_arguments_of(call))
+        return text if len(text) <= LISTED_CHARACTERS else f"{text[:LISTED_CHARACTERS]}…"
+
+    @admin.display(description=_("arguments"))
+    def arguments(self, call: ScheduledCall) -> str:
+        return format_html("<pre>{}</pre>", "\n".join(_arguments_of(call)))
+
+    @admin.display(description=_("scheduled by"))
+    def actor(self, call: ScheduledCall) -> str:
+        body = _body_of(call)
+        if body is None or body.actor is None:
+            return self.get_empty_value_display()
+        parts = [(_("user %s"), body.actor.user), (_("request %s"), body.actor.request_id)]
+        return ", ".join(text % value for text, value in parts if value)
+
+    @admin.display(description=_("traceback"))
+    def traceback(self, call: ScheduledCall) -> str:
+        failure = read_failure(bytes(call.failure))
+        text = failure.traceback if failure.text in failure.traceback else f"{failure.traceback}\n{failure.text}"
+        return format_html("<pre>{}</pre>", text.strip())
+
+    # Actions
+
+    @admin.action(description=_("Run selected calls now"), permissions=["run"])
+    def run_now(self, request: HttpRequest, queryset: Calls) -> HttpResponse | None:
+        if not request.POST.get("post"):
+            return self._confirmation(request, queryset)
+        for call in queryset.only("command")[:CONFIRMED_CALLS]:
+            self.log_change(request, call, "Made due.")
+        count = scheduled.run_now(queryset, clock.wall_microseconds())
+        self.message_user(request, ngettext("%d call is now due.", "%d calls are now due.", count) % count)
+        return None
+
+    @admin.action(description=_("Cancel selected calls"), permissions=["delete"])
+    def delete_selected(self, request: HttpRequest, queryset: Calls) -> Any:
+        return delete_selected(self, request, queryset)
+
+    def _confirmation(self, request: HttpRequest, queryset: Calls) -> HttpResponse:
+        request.current_app = self.admin_site.name
+        context = self.admin_site.each_context(request) | {
+            "title": _("Run these calls now?"),
+            "opts": self.opts,
+            "count": queryset.count(),
+            "calls": queryset.only("command")[:CONFIRMED_CALLS],
+            "checkbox_name": ACTION_CHECKBOX_NAME,
+            "selected": request.POST.getlist(ACTION_CHECKBOX_NAME),
+            "select_across": request.POST.get("select_across", "0"),
+        }
+        return TemplateResponse(request, "admin/raftlog/scheduledcall/confirm.html", context)
+
+
+def _may_read_arguments(request: HttpRequest) -> bool:
+    user: Any = request.user
+    return bool(user.has_perm("raftlog.read_arguments"))
+
+
+def _formatted(log_time: int) -> str:
+    moment = timezone.localtime(EPOCH + datetime.timedelta(microseconds=log_time))
+    return formats.date_format(moment, "Y-m-d H:i:s")
+
+
+def _arguments_of(call: ScheduledCall) -> list[str]:
+    # Imported late, because every process imports the admin and few show these pages.
+    from raftlog.operations.divergence.secrets import without_secrets
+
+    if (body := _body_of(call)) is None:
+        return [str(_("(stored by a newer release)"))]
+    return [f"{name}={value!r}" for name, value in without_secrets(call.command, body.arguments).items()]
+
+
+def _body_of(call: ScheduledCall) -> codec.CommandBody | None:
+    try:
+        return codec.decode_command(call.body)
+    except msgspec.DecodeError:
+        return None

@@ -1,0 +1,86 @@
+"""`schedule()` and `cancel()` check their arguments, and change the table of scheduled calls (scheduled.py)."""
+
+from __future__ import annotations
+
+import datetime
+from typing import Any, Final
+
+from django.conf import settings
+from django.db import connections
+from django.utils import timezone
+
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.client.propose import inline_proposer, limits
+from raftlog.commands.context import EPOCH, time_of_call
+from raftlog.commands.registry import CommandFunction
+from raftlog.exceptions import InsideTransaction, InvalidArguments
+from raftlog.utils import clock
+
+MAX_KEY_LENGTH: Final = 200
+_YEARS: Final = range(2, 9999)  # a time in these can be shown in every time zone
+_MICROSECOND: Final = datetime.timedelta(microseconds=1)
+
+RunAfter = datetime.datetime | datetime.timedelta
+
+
+def schedule(
+    command: CommandFunction, arguments: dict[str, Any], run_after: RunAfter | None = None, key: str | None = None
+) -> None:
+    """See Command.schedule() and Command.with_options()."""
+    from raftlog.commands import scheduled  # `@command` is imported before the models can be
+
+    alias, _, max_bytes, *_ = limits()
+    body, due_at = command.encode(arguments, max_bytes), _log_time_of(run_after or datetime.timedelta())
+    if key is not None:
+        _check_key(key)
+    _refuse_other_transaction(alias, command.name)
+    scheduled.store(alias, command.name, body, due_at, key)
+
+
+def cancel(command: CommandFunction, key: str) -> bool:
+    """See Command.cancel()."""
+    from raftlog.commands import scheduled
+
+    alias = limits().alias
+    _check_key(key)
+    _refuse_other_transaction(alias, command.name)
+    return scheduled.cancel(alias, command.name, key)
+
+
+def _log_time_of(run_after: RunAfter) -> int:
+    if isinstance(run_after, datetime.timedelta):
+        run_after = EPOCH + _now() * _MICROSECOND + run_after
+    if not isinstance(run_after, datetime.datetime):
+        raise InvalidArguments(f"run_after is {run_after!r}; pass a datetime or a timedelta")
+    if run_after.year not in _YEARS:
+        raise InvalidArguments(f"run_after is {run_after}; its year must be from {_YEARS[0]} to {_YEARS[-1]}")
+    if timezone.is_naive(run_after):
+        if settings.USE_TZ:
+            raise InvalidArguments(f"run_after is {run_after}, which has no time zone; pass an aware datetime")
+        run_after = timezone.make_aware(run_after)
+    return (run_after - EPOCH) // _MICROSECOND
+
+
+def _now() -> int:
+    """Return the cluster's time if this thread knows it, and otherwise this host's."""
+    inline = inline_proposer()
+    return time_of_call.get() or (inline.log_time if inline is not None else clock.wall_microseconds())
+
+
+def _check_key(key: str) -> None:
+    if not isinstance(key, str) or not 0 < len(key) <= MAX_KEY_LENGTH or not key.isprintable():
+        raise InvalidArguments(
+            f"the key of a scheduled call must be a str of 1 to {MAX_KEY_LENGTH} printable characters"
+        )
+
+
+def _refuse_other_transaction(alias: str, name: str) -> None:
+    """The caller would expect the change to be rolled back together with a transaction on another database."""
+    if is_inside_transaction(connections[alias]):
+        return
+    for connection in connections.all(initialized_only=True):
+        if is_inside_transaction(connection):
+            raise InsideTransaction(
+                f"{name}: scheduled calls are stored in DATABASES[{alias!r}], so they cannot commit together with this "
+                f"thread's transaction on {connection.alias!r}. Use atomic(using={alias!r}), or on_commit()"
+            )

@@ -1,0 +1,103 @@
+"""Stores scheduled calls, as rows of an ordinary replicated table (rule: scheduled calls).
+
+The worker deletes a call's row in the same savepoint as the function's changes. The database therefore has either the
+row or the call's effect, and a cancellation either deletes the row first or finds none.
+
+The functions use the calling thread's connection. Times are microseconds since the epoch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from math import inf
+from typing import Final
+
+from django.db.models import QuerySet
+
+from raftlog.apply.metadata.tables import ScheduledCall
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, TRANSACTION, client_header, client_payload
+from raftlog.raft.server.calls import Call
+
+_TABLE: Final = ScheduledCall._meta.db_table.encode()
+
+
+# Applications
+
+
+def store(alias: str, command: str, body: bytes, run_after: int, key: str | None) -> None:
+    """Add a call. It replaces the command's waiting or failed call with the same key, if there is one."""
+    rows = ScheduledCall.objects.using(alias)
+    row = ScheduledCall(command=command, key=key, body=body, run_after=run_after)
+    if key is None:
+        rows.bulk_create([row])
+    else:
+        replaced = ["body", "run_after", "failed_at", "failure"]
+        rows.bulk_create([row], update_conflicts=True, unique_fields=["command", "key"], update_fields=replaced)
+
+
+def cancel(alias: str, command: str, key: str) -> bool:
+    """Delete the command's call with this key, and return whether there was one."""
+    count, _ = ScheduledCall.objects.using(alias).filter(command=command, key=key).delete()
+    return count > 0
+
+
+def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
+    """Make waiting or failed calls due, and return their number."""
+    return rows.update(run_after=now, failed_at=0, failure=b"")
+
+
+# The leader's scheduler
+
+
+def may_change(payload: bytes) -> bool:
+    """Return whether an entry may change the table. Every entry names the tables that it writes."""
+    return payload[0] == TRANSACTION and _TABLE in payload
+
+
+def next_time(alias: str) -> float:
+    """Return the time of the earliest waiting call, or inf."""
+    earliest = _waiting(alias).values_list("run_after", flat=True).first()
+    return inf if earliest is None else earliest
+
+
+def due_calls(alias: str, log_time: int, limit: int) -> list[Call]:
+    """Return the earliest calls that are due. A call's sequence number is the key of its row."""
+    rows = _waiting(alias).filter(run_after__lte=log_time).values_list("pk", "body")[:limit]
+    return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body)), deadline=inf) for pk, body in rows]
+
+
+def count_failed(alias: str, limit: int) -> int:
+    return ScheduledCall.objects.using(alias).filter(failed_at__gt=0)[:limit].count()
+
+
+def _waiting(alias: str) -> QuerySet[ScheduledCall]:
+    return ScheduledCall.objects.using(alias).filter(failed_at=0).order_by("run_after", "pk")
+
+
+# The worker, inside its transaction
+
+
+def is_due(alias: str, call: Call, log_time: int) -> bool:
+    """Return False if the call has run, failed, or been cancelled or replaced since the scheduler has read it."""
+    found = _row_of(alias, call).values_list("failed_at", "run_after", "body")
+    body = call.payload[HEADER_BYTES:]
+    return any(
+        not failed_at and run_after <= log_time and bytes(stored) == body for failed_at, run_after, stored in found
+    )
+
+
+@contextmanager
+def removing(alias: str, call: Call, savepoint: AbstractContextManager[None]) -> Iterator[None]:
+    """Enter the call's savepoint, and delete its row before the function runs, which may use the same key again."""
+    with savepoint:
+        _row_of(alias, call).delete()
+        yield
+
+
+def record_failure(alias: str, call: Call, failure: bytes, log_time: int) -> None:
+    _row_of(alias, call).update(failed_at=log_time, failure=failure)
+
+
+def _row_of(alias: str, call: Call) -> QuerySet[ScheduledCall]:
+    return ScheduledCall.objects.using(alias).filter(pk=client_header(call.payload).sequence)

@@ -1,0 +1,133 @@
+"""The node's `scheduler` thread, which adds scheduled calls to the leader's queue when they are due.
+
+The thread only reads, and what it has read may be out of date, because the worker checks each call again in its
+transaction (rule: scheduled calls). It queries the table when an entry has changed it, and otherwise sleeps.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import inf
+from typing import Any, Final
+
+from django.db import Error, connections
+
+from raftlog.apply.introspection import has_table
+from raftlog.apply.metadata.tables import ScheduledCall
+from raftlog.commands import scheduled
+from raftlog.raft.consensus.state import Role
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.entry_watch import EntryWatch
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.redaction import error_without_values
+
+logger = logging.getLogger("raftlog.commands")
+
+MAX_QUEUED: Final = 16  # scheduled calls in the leader's queue. A caller waits behind at most this many
+MAX_COUNTED: Final = 1_000  # failed calls
+READ_INTERVAL: Final = 0.025  # seconds between two queries at least, however often the table changes
+QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a call may leave without an entry
+CLOCK_INTERVAL: Final = 1.0  # seconds between checks of the log time, which may jump
+REFRESH_INTERVAL: Final = 10.0  # seconds between two queries at most, because a migration or a snapshot gives no notice
+
+
+class Scheduler(Component):
+    """Every node has one, and only the leader's works. Call wake() when the leader changes."""
+
+    def __init__(self, server: RaftServer, alias: str) -> None:
+        super().__init__(server.state.raft.node_id, server.died)
+        self._state = server.state
+        self._alias = alias
+        self.failed_calls = 0  # as of the last query, and 0 on a follower. Any thread may read it
+        # What the last query has found, and in which term. Only this thread uses these fields.
+        self._next_time = inf  # log time of the earliest waiting call
+        self._term = 0
+        self._read_at = -inf
+        self._has_table = False
+        self._has_changed = False  # whether an entry has changed the table since. The monitor guards it
+        server.state.entry_watch = EntryWatch(scheduled.may_change, self._note_change)
+        self.add_thread("scheduler", self._main)
+
+    def status(self) -> dict[str, Any]:
+        if not (count := self.failed_calls):
+            return {}
+        number = f"{count:,} or more" if count == MAX_COUNTED else f"{count:,}"
+        calls = "scheduled call has" if count == 1 else "scheduled calls have"
+        return {"warnings": [f"{number} {calls} failed. Run or cancel each on the admin's page Scheduled calls"]}
+
+    def _note_change(self) -> None:
+        self._has_changed = True
+        self.wake()
+
+    def _main(self, set_status: SetStatus) -> None:
+        timeout: float | None = 0.0
+        try:
+            while self.wait_for_work(timeout):
+                set_status("looking for scheduled calls")
+                try:
+                    timeout = self._check()
+                except Error as error:
+                    self._recover(error)
+                    timeout = CLOCK_INTERVAL
+                set_status("waiting for the next scheduled call")
+        finally:
+            connections.close_all()
+
+    def _check(self) -> float | None:
+        """Queue the calls that are due. Returns the seconds until the next check, or None on a follower."""
+        state = self._state
+        with state.monitor:
+            now = state.monitor.monotonic()
+            term = state.raft.current_term if state.raft.role is Role.LEADER else 0
+            log_time = state.log_time(now) if term else 0
+            if term and state.proposals.calls is not None and state.proposals.calls.has_scheduled:
+                return QUEUE_INTERVAL
+            is_outdated = self._has_changed or term != self._term or now > self._read_at + REFRESH_INTERVAL
+            must_read = is_outdated and now >= self._read_at + READ_INTERVAL
+            self._has_changed &= not must_read
+        if not term:
+            self._term = self.failed_calls = 0
+            connections.close_all()
+            return None
+        if must_read:
+            self._read(term)
+        if self._next_time <= log_time:
+            return self._queue_due_calls(term, log_time)
+        return min((self._next_time - log_time) / 1e6, READ_INTERVAL if is_outdated != must_read else CLOCK_INTERVAL)
+
+    def _read(self, term: int) -> None:
+        self._has_table = self._has_table or has_table(connections[self._alias], ScheduledCall._meta.db_table)
+        self._next_time = scheduled.next_time(self._alias) if self._has_table else inf
+        self.failed_calls = scheduled.count_failed(self._alias, MAX_COUNTED) if self._has_table else 0
+        self._term, self._read_at = term, clock.monotonic()
+
+    def _queue_due_calls(self, term: int, log_time: int) -> float:
+        if not (calls := scheduled.due_calls(self._alias, log_time, MAX_QUEUED)):
+            self._next_time = scheduled.next_time(self._alias)
+            return 0.0
+        with self._state.monitor:
+            self._state.queue_scheduled_calls(term, calls)
+        return QUEUE_INTERVAL
+
+    def _recover(self, error: Error) -> None:
+        if self._term:  # once for each outage
+            reason = error_without_values(f"{type(error).__name__}: {error}")
+            text = "cannot read the scheduled calls, retrying: %s. If this continues, run `manage.py raft status`"
+            logger.warning(text, reason, extra=log_fields("commands_held_up", node=self._node_id, reason=reason))
+        self._term, self._next_time, self._has_table = 0, inf, False
+        connections.close_all()
+
+
+def warn_that_nothing_is_scheduled(server: RaftServer) -> None:
+    """For a process that only acts as the node briefly. It may be in the middle of a migration, so it runs no calls."""
+
+    def warn() -> None:
+        server.state.entry_watch = None
+        text = "scheduled calls are stored, but they run only while `manage.py raft run` does. Start it"
+        fields = log_fields("commands_held_up", node=server.state.raft.node_id, reason="no node is running")
+        server.state.monitor.outside(lambda: logger.warning(text, extra=fields))
+
+    server.state.entry_watch = EntryWatch(scheduled.may_change, warn)

@@ -1,0 +1,105 @@
+"""The "Scheduled calls" pages, as members of the staff with different permissions see them (rule: secrets)."""
+
+import datetime
+import types
+
+import pytest
+from django.contrib.auth.models import Permission, User
+from django.db import connection
+from django.urls import path
+
+import raftlog
+from raftlog.commands import failures, scheduled
+from raftlog.models import ScheduledCall
+from raftlog.utils import clock
+from tests.apply.warehouse.commands import OutOfStock, add_item, take
+
+pytestmark = pytest.mark.django_db
+
+LIST = "/admin/raftlog/scheduledcall/"
+VALUES = {"a-key", "an-argument", "a-message", "an-actor"}
+
+
+@pytest.fixture
+def as_staff(with_admin, settings, client, monkeypatch):
+    from django.contrib import admin
+
+    from raftlog.admin.scheduled import ScheduledCallAdmin
+
+    site = admin.AdminSite()
+    site.register(ScheduledCall, ScheduledCallAdmin)
+    for method in ("log_change", "log_deletions"):  # the admin's own tables are missing
+        monkeypatch.setattr(ScheduledCallAdmin, method, lambda *_: None)
+    settings.ROOT_URLCONF = urls = types.ModuleType("urls")
+    urls.urlpatterns = [path("admin/", site.urls)]
+    settings.STATIC_URL = "/static/"
+    settings.SESSION_ENGINE = "django.contrib.sessions.backends.signed_cookies"
+    settings.MIDDLEWARE = [
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+        "django.contrib.messages.middleware.MessageMiddleware",
+    ]
+
+    def sign_in(*codenames):
+        user = User.objects.create(username=str(codenames), is_staff=True)
+        user.user_permissions.set(Permission.objects.filter(codename__in=codenames))
+        client.force_login(user)
+        return client
+
+    return sign_in
+
+
+@pytest.fixture
+def failed():
+    """Store a call that waits and one that has failed, and return the primary key of the second."""
+    add_item.with_options(run_after=datetime.timedelta(days=1)).schedule(name="tea")
+    with raftlog.actor("an-actor"):
+        take.with_options(key="a-key").schedule(name="an-argument", quantity=1)
+    [call] = scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)
+    failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)
+    scheduled.record_failure(connection.alias, call, failure, clock.wall_microseconds())
+    return ScheduledCall.objects.get(key="a-key").pk
+
+
+def values_on(client, failed):
+    pages = [client.get(url) for url in (LIST, f"{LIST}{failed}/change/", f"{LIST}{failed}/delete/")]
+    assert [page.status_code for page in pages] == [200] * 3
+    assert "Failed with OutOfStock" in pages[0].text
+    return {value for value in VALUES for page in pages if value in page.text}
+
+
+def test_values_are_shown_only_with_the_permission_for_arguments(as_staff, failed):
+    assert as_staff("view_cluster", "read_arguments").get(LIST).status_code == 403
+    assert values_on(as_staff("view_scheduledcall", "delete_scheduledcall"), failed) == set()
+    assert values_on(as_staff("view_scheduledcall", "delete_scheduledcall", "read_arguments"), failed) == VALUES
+
+
+def test_neither_a_search_nor_a_filter_confirms_a_hidden_value(as_staff, failed):
+    client = as_staff("view_scheduledcall")
+    assert client.get(LIST, {"q": "a-key"}).context["cl"].result_count == 2
+    for lookup in ("key", "key__startswith", "body__contains", "failure__gt"):
+        assert client.get(LIST, {lookup: "a"}).status_code == 400
+    assert as_staff("view_scheduledcall", "read_arguments").get(LIST, {"q": "a-key"}).context["cl"].result_count == 1
+
+
+def test_the_filters(as_staff, failed):
+    client = as_staff("view_scheduledcall")
+    queries = [{"state": "failed"}, {"state": "waiting"}, {"command": add_item.name}]
+    found = [[call.command for call in client.get(LIST, query).context["cl"].result_list] for query in queries]
+    assert found == [[take.name], [add_item.name], [add_item.name]]
+
+
+@pytest.mark.parametrize(("action", "permission"), [("run_now", "change"), ("delete_selected", "delete")])
+def test_an_action_needs_its_permission_and_a_confirmation(as_staff, failed, action, permission):
+    def is_unchanged():
+        return ScheduledCall.objects.filter(failed_at__gt=0).exists()
+
+    form = {"action": action, "_selected_action": failed}
+    as_staff("view_scheduledcall").post(LIST, form | {"post": "yes"})
+    assert is_unchanged()
+    client = as_staff("view_scheduledcall", f"{permission}_scheduledcall")
+    assert f"{take.name} #{failed}" in client.post(LIST, form).text
+    assert is_unchanged()
+    client.post(LIST, form | {"post": "yes"})
+    assert not is_unchanged()
+    assert len(scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)) == (action == "run_now")

@@ -1,0 +1,244 @@
+"""A scheduled call takes effect once, unless it is cancelled (rule: scheduled calls). These tests are the scheduler."""
+
+import asyncio
+import datetime
+import logging
+import threading
+
+import pytest
+from django.db import connection, connections, transaction
+from django.utils import timezone, translation
+
+from raftlog.apply.failures import read_failure
+from raftlog.commands import codec, scheduled
+from raftlog.commands.context import EPOCH
+from raftlog.exceptions import InsideTransaction, InvalidArguments
+from raftlog.models import ScheduledCall
+from tests.apply.warehouse.commands import add_item, take
+from tests.apply.warehouse.models import Item
+from tests.waiting import wait_until
+
+SECOND = datetime.timedelta(seconds=1)
+
+
+@pytest.fixture
+def now(leader):
+    with connection.schema_editor() as editor:
+        editor.create_model(ScheduledCall)
+    return EPOCH + datetime.timedelta(microseconds=leader.log_time)
+
+
+def due(leader):
+    return scheduled.due_calls("default", leader.log_time, 100)
+
+
+def run(leader, calls):
+    leader.worker.add([call.payload for call in calls])
+    leader.settle()
+
+
+def travel(leader, seconds):
+    leader.log_time += round(seconds * 1_000_000)
+    run(leader, due(leader))
+
+
+def names():
+    return list(Item.objects.order_by("pk").values_list("name", flat=True))
+
+
+def test_calls_run_at_their_times_and_in_their_order(leader, now):
+    for name, seconds in [("third", 3), ("first", 1), ("second", 2), ("fourth", 3), ("never", 9)]:
+        add_item.with_options(run_after=now + seconds * SECOND).schedule(name=name)
+    travel(leader, 0.999999)
+    assert names() == []
+    travel(leader, 3)
+    assert names() == ["first", "second", "third", "fourth"]
+    assert ScheduledCall.objects.count() == 1
+
+
+def test_a_call_that_is_queued_again_takes_effect_once(leader, now):
+    """A new leader may read the row before it has applied the entry that deletes it."""
+    Item.objects.create(name="tea", stock=5)
+    take.with_options(run_after=now).schedule(name="tea", quantity=1)
+    calls = due(leader)
+    run(leader, calls)
+    entries = len(leader.worker.entries)
+    run(leader, calls)
+    assert Item.objects.get().stock == 4
+    assert len(leader.worker.entries) == entries
+
+
+@pytest.mark.parametrize("change", ["cancel", "postpone", "replace"])
+def test_a_call_that_has_changed_since_it_was_queued_is_skipped(leader, now, change):
+    add_item.with_options(run_after=now, key="k").schedule(name="old")
+    calls = due(leader)
+    if change == "cancel":
+        assert add_item.cancel("k")
+    elif change == "postpone":
+        add_item.with_options(run_after=now + SECOND, key="k").schedule(name="old")
+    else:
+        add_item.with_options(run_after=now, key="k").schedule(name="new")
+    run(leader, calls)
+    assert names() == []
+    travel(leader, 1)
+    assert names() == {"cancel": [], "postpone": ["old"], "replace": ["new"]}[change]
+
+
+def test_a_cancellation_beside_a_running_call_loses(leader, now, declare):
+    has_begun, may_end = threading.Event(), threading.Event()
+
+    @declare
+    def slow():
+        has_begun.set()
+        assert may_end.wait(20)
+        Item.objects.create(name="done")
+
+    slow.with_options(run_after=now, key="k").schedule()
+    leader.worker.add([call.payload for call in due(leader)])
+    assert has_begun.wait(20)
+    threading.Timer(0.1, may_end.set).start()
+    assert not slow.cancel("k")
+    leader.settle()
+    assert names() == ["done"]
+
+
+def test_a_cancellation_that_is_open_when_the_call_begins_wins(leader, now):
+    add_item.with_options(run_after=now, key="k").schedule(name="tea")
+    calls = due(leader)
+    with transaction.atomic():
+        assert add_item.cancel("k")
+        leader.worker.add([call.payload for call in calls])
+        wait_until(lambda: leader.worker.batches)
+    leader.settle()
+    assert (names(), ScheduledCall.objects.count()) == ([], 0)
+
+
+def test_a_key_belongs_to_one_command(now):
+    add_item.with_options(key="k").schedule(name="tea")
+    take.with_options(key="k").schedule(name="tea", quantity=1)
+    assert [take.cancel("k"), take.cancel("k"), add_item.cancel("k")] == [True, False, True]
+
+
+def test_a_call_is_stored_only_if_its_transaction_or_command_commits(now, declare):
+    @declare
+    def plans(fails: bool):
+        add_item.schedule(name=f"fails: {fails}")
+        assert not fails
+
+    with transaction.atomic():
+        add_item.schedule(name="rolled back")
+        transaction.set_rollback(True)
+    with pytest.raises(Exception, match="AssertionError"):
+        plans.propose(fails=True)
+    assert not ScheduledCall.objects.exists()
+    plans.propose(fails=False)
+    assert ScheduledCall.objects.count() == 1
+
+
+def test_a_call_can_schedule_its_successor_by_the_clusters_time_and_under_its_own_key(leader, now, declare):
+    @declare
+    def repeats(number: int):
+        Item.objects.create(name=str(number))
+        repeats.with_options(run_after=SECOND, key="k").schedule(number + 1)
+
+    repeats.with_options(run_after=now, key="k").schedule(1)
+    for seconds in (0, 0.5, 0.5):
+        travel(leader, seconds)
+    assert names() == ["1", "2"]
+
+
+@pytest.mark.parametrize("how", ["declared", "undeclared", "constraint", "closes", "unknown"])
+def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, caplog, how):
+    def fails():
+        Item.objects.create(name="rolled back")
+        if how == "constraint":
+            Item.objects.create(name="before")
+        if how == "closes":
+            connection.close()
+        raise KeyError("as told")
+
+    failing = declare(fails, raises=[KeyError] if how == "declared" else [])
+    options = {"run_after": now}
+    add_item.with_options(**options).schedule(name="before")
+    failing.with_options(**options, key="k").schedule()
+    add_item.with_options(**options).schedule(name="after")
+    if how == "unknown":
+        ScheduledCall.objects.filter(key="k").update(body=codec.encode_command("shop.removed", {}))
+    travel(leader, 0)
+    assert names() == ["before", "after"]
+    row = ScheduledCall.objects.get()
+    assert row.failed_at == leader.log_time
+    failure = read_failure(bytes(row.failure))
+    if how == "unknown":
+        assert "has no command 'shop.removed'" in failure.text
+    else:
+        assert "in fails" in failure.traceback
+        assert any(record.levelno == logging.ERROR and failing.name in record.message for record in caplog.records)
+    assert due(leader) == []
+    assert scheduled.count_failed("default", 10) == 1
+
+
+def test_a_failed_call_runs_again_when_it_is_made_due_or_replaced(leader, now):
+    for key in "ab":
+        take.with_options(run_after=now, key=key).schedule(name="tea", quantity=1)
+    travel(leader, 0)
+    Item.objects.create(name="tea", stock=5)
+    assert scheduled.run_now(ScheduledCall.objects.filter(key="a"), leader.log_time) == 1
+    take.with_options(run_after=now, key="b").schedule(name="tea", quantity=2)
+    travel(leader, 0)
+    assert (Item.objects.get().stock, ScheduledCall.objects.count()) == (2, 0)
+
+
+def test_a_call_has_the_language_and_time_zone_of_its_scheduler(leader, now, declare):
+    @declare
+    def notes():
+        Item.objects.create(name=f"{translation.get_language()} {timezone.get_current_timezone_name()}")
+
+    with translation.override("de"), timezone.override("Asia/Tokyo"):
+        notes.with_options(run_after=now).schedule()
+    travel(leader, 0)
+    assert names() == ["de Asia/Tokyo"]
+
+
+def test_the_asynchronous_methods(now):
+    async def main():
+        await add_item.aschedule(name="tea")
+        await add_item.with_options(key="k").aschedule(name="milk")
+        return await add_item.acancel("k")
+
+    assert asyncio.run(main())
+    assert ScheduledCall.objects.count() == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "error", "words"),
+    [
+        ({"run_after": datetime.datetime(2030, 1, 1)}, InvalidArguments, "no time zone"),
+        ({"run_after": datetime.datetime.max.replace(tzinfo=datetime.UTC)}, InvalidArguments, "from 2 to 9998"),
+        ({"run_after": 60}, InvalidArguments, "a datetime or a timedelta"),
+        ({"key": ""}, InvalidArguments, "1 to 200"),
+        ({"key": 7}, InvalidArguments, "must be a str"),
+        ({"idempotency_key": "k"}, TypeError, "only the options run_after and key"),
+    ],
+)
+def test_an_invalid_option_is_refused(settings, options, error, words):
+    settings.USE_TZ = True
+    with pytest.raises(error, match=words):
+        add_item.with_options(**options).schedule(name="tea")
+
+
+@pytest.mark.parametrize("options", [{"run_after": SECOND}, {"key": "k"}])
+def test_propose_refuses_the_options_of_a_scheduled_call(options):
+    with pytest.raises(TypeError, match=r"Call schedule\(\)"):
+        add_item.with_options(**options).propose(name="tea")
+
+
+def test_a_transaction_on_another_database_is_refused(now, monkeypatch):
+    other = type("Other", (), {"alias": "stock", "in_atomic_block": True, "atomic_blocks": []})
+    with monkeypatch.context() as patch:
+        patch.setattr(connections, "all", lambda initialized_only: [connection, other])
+        with pytest.raises(InsideTransaction, match=r"atomic\(using='default'\)"):
+            add_item.schedule(name="tea")
+        with transaction.atomic():
+            add_item.schedule(name="tea")
+    assert ScheduledCall.objects.count() == 1

@@ -1,0 +1,84 @@
+"""The leader's scheduler starts each call that is due, in a cluster of three nodes."""
+
+import datetime
+import threading
+
+import pytest
+from django.db import transaction
+
+import raftlog
+from raftlog.commands import scheduled
+from raftlog.models import ScheduledCall
+from raftlog.node.worker import scheduler
+from tests.apply.warehouse.commands import add_item, take
+from tests.apply.warehouse.models import Item
+from tests.waiting import wait_until
+
+SOON = datetime.timedelta(seconds=0.2)
+LATER = datetime.timedelta(days=1)
+
+
+@pytest.fixture(autouse=True)
+def only_when_woken(monkeypatch):
+    monkeypatch.setattr(scheduler, "REFRESH_INTERVAL", 1e6)
+
+
+def node_of(cluster, name):
+    return cluster._nodes[name]._node
+
+
+def test_an_earlier_call_from_a_follower_wakes_the_scheduler_and_a_waiting_one_costs_nothing(raft_cluster, monkeypatch):
+    cluster = raft_cluster(nodes=3)
+    with cluster.on(cluster.followers()[0]):
+        add_item.with_options(run_after=LATER).schedule(name="later")
+        add_item.with_options(run_after=SOON).schedule(name="soon")
+        wait_until(Item.objects.filter(name="soon").exists)
+    index = cluster.wait_applied()
+    leader = node_of(cluster, cluster.leader())
+    wait_until(lambda: not leader._scheduler._has_changed and leader._scheduler._next_time > 0)
+    threading.Event().wait(0.1)
+    queried = threading.Event()
+    monkeypatch.setattr(scheduled, "_waiting", lambda alias: queried.set())
+    assert not queried.wait(0.3)
+    assert cluster.wait_applied() == index
+
+
+def test_a_new_leader_runs_each_call_once(raft_cluster):
+    cluster = raft_cluster(nodes=3)
+    Item.objects.create(name="tea", stock=100)
+    with transaction.atomic():
+        for number in range(60):
+            take.with_options(run_after=SOON * number / 30).schedule(name="tea", quantity=1)
+    wait_until(lambda: Item.objects.get().stock < 100)
+    killed = cluster.kill_leader()
+    wait_until(lambda: not ScheduledCall.objects.exists())
+    cluster.restart(killed)
+    cluster.assert_equal()
+    assert Item.objects.get().stock == 40
+
+
+def test_overdue_calls_run_in_order_and_take_turns_with_a_caller(raft_cluster):
+    raft_cluster(nodes=1)
+    count = 10 * scheduler.MAX_QUEUED
+    with transaction.atomic():
+        for number in range(count):
+            add_item.with_options(run_after=-SOON * number - LATER * number).schedule(name=str(number))
+    add_item.propose(name="caller")
+    wait_until(lambda: not ScheduledCall.objects.exists())
+    names = list(Item.objects.order_by("pk").values_list("name", flat=True))
+    assert names.index("caller") < count // 2
+    names.remove("caller")
+    assert names == [str(number) for number in reversed(range(count))]
+
+
+def test_the_leader_reports_failed_calls_until_they_are_cancelled(raft_cluster):
+    cluster = raft_cluster(nodes=1)
+    leader = node_of(cluster, "a")
+    with raftlog.actor(7):
+        take.with_options(key="k").schedule(name="missing", quantity=1)
+    wait_until(lambda: "1 scheduled call has failed" in str(leader.status().warnings))
+    assert leader.counts()["failed_scheduled_calls"] == 1
+    assert take.cancel("k")
+    wait_until(lambda: not leader.status().warnings)
+    [call] = raftlog.history()
+    assert (call.command, call.scheduled, call.actor.user) == (take.name, True, "7")
