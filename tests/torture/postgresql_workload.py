@@ -21,6 +21,7 @@ from tests.torture.random_commands import RandomCommands
 from tests.torture.recorded import Orm
 from tests.torture.report import Report
 from tests.torture.schedule import COMMON, SERVER_KINDS, SICK_PRIMARY_KINDS
+from tests.torture.scheduled import Scheduled
 from tests.torture.verify import STABLE_WITHIN
 from tests.torture.workload import Workload
 
@@ -68,6 +69,10 @@ class RandomCommandsOnPostgresql(OnPostgresql, RandomCommands):
     kinds = (*_KINDS, "transfer")
 
 
+class ScheduledOnPostgresql(OnPostgresql, Scheduled):
+    kinds = (*_KINDS, "transfer")
+
+
 class OrmOnPostgresql(OnPostgresql, Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
@@ -100,6 +105,7 @@ WORKLOADS: Final[dict[str, type[Workload]]] = {
     "orm": OrmOnPostgresql,
     "fresh-reads": FreshReadsOnPostgresql,
     "random-commands": RandomCommandsOnPostgresql,
+    "scheduled": ScheduledOnPostgresql,
 }
 
 

@@ -27,6 +27,7 @@ from tests.torture.reads import Reads
 from tests.torture.recorded import Commands, Orm
 from tests.torture.report import Report
 from tests.torture.schedule import Round, Schedule
+from tests.torture.scheduled import Scheduled
 from tests.torture.sick_host import SickHost
 from tests.torture.workload import Workload
 
@@ -39,6 +40,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "locks": Locks,
     "random-commands": RandomCommands,
     "reads": Reads,
+    "scheduled": Scheduled,
     "sick-host": SickHost,
 }
 START_TIMEOUT = 120.0  # seconds, for the first leader

@@ -115,6 +115,8 @@ def test_every_query_is_fresh_on_postgresql(directory):
         ("locks --clients 3 --threads 2", {"leases": 1, "contenders paused": 1}),
         ("reads", {"writes": 10, "bounded reads": 1} | {f"linearizable reads on {name}": 1 for name in "abc"}),
         ("random-commands", {"acknowledged": 50, "raised CommandFailed": 5}),
+        ("scheduled", {"took effect": 50, "cancelled": 1}),
+        ("scheduled --engine postgresql", {"took effect": 50, "cancelled": 1}),
         ("random-commands --engine postgresql", {"acknowledged": 50, "raised CommandFailed": 5}),
         ("reads --no-leases", {"writes": 10}),
         ("fresh-reads", {"reads checked": 50_000, "queries of a view": 100, "queries in a transaction": 100}),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import datetime
 import json
 import os
 import random
@@ -18,7 +19,7 @@ from django.db import transaction
 from django.db.models import F
 from django.utils import timezone
 
-from raftlog import command
+from raftlog import CommandContext, command
 from tests.checkers.models import map_step
 from tests.torture.records import frozen
 from tests.torture.torture_site.models import Claim, Counter, Done, Entry, Improvised, Marker, Note, Pair
@@ -117,3 +118,15 @@ def improvise(reference: str) -> str:
     transaction.on_commit(lambda: Marker.objects.create(reference=reference))
     random.choices(list(_ENDINGS), list(_ENDINGS.values()))[0]()
     return value
+
+
+@command(takes_context=True, time_limit=60)
+def ring(context: CommandContext, reference: str, due: datetime.datetime) -> None:
+    """Record how late the call is. A node that is paused must not make it fail, so its time limit is long."""
+    Improvised.objects.create(reference=reference, value=str((context.now - due).total_seconds()))
+
+
+@command
+def set_alarms(times: dict[str, datetime.datetime]) -> None:
+    for reference, due in times.items():
+        ring.with_options(run_after=due, key=reference).schedule(reference, due)

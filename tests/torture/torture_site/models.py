@@ -147,7 +147,7 @@ class Done(models.Model):
 
 
 class Improvised(models.Model):
-    """What a call of the workload random-commands has drawn. A repeat gives a second row."""
+    """What a call of random-commands has drawn, or the delay of a scheduled call. A repeat gives a second row."""
 
     reference = models.CharField(max_length=80)
     value = models.TextField()
