@@ -62,7 +62,7 @@ class Shop:
             for host in HOSTS
         }
         self._calls = 0
-        self._ask("a", "fill")
+        self.ask("a", "fill")
         system.analyze()
 
     def _send(self, host: str, *request: Any) -> None:
@@ -76,7 +76,8 @@ class Shop:
             self.system.processes.check()
         return json.loads(line)
 
-    def _ask(self, host: str, *request: Any) -> Any:
+    def ask(self, host: str, *request: Any) -> Any:
+        """Call a function of shop/client.py on a host."""
         self._send(host, *request)
         return self._receive(host)
 
@@ -108,7 +109,7 @@ class Shop:
     def check(self) -> None:
         """Exit unless each call has taken effect once, on every host, and under the same leader."""
         for host in HOSTS:
-            if (found := self._ask(host, "totals")) != [self._calls, self._calls]:
+            if (found := self.ask(host, "totals")) != [self._calls, self._calls]:
                 sys.exit(f"{self._calls} calls were acknowledged, but {host} has (orders, sold items) = {found}")
         if trouble := self.system.trouble():
             sys.exit(trouble)

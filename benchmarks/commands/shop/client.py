@@ -1,5 +1,6 @@
 """An application process on one host. It reads a JSON request from each line, and prints one response."""
 
+import datetime
 import json
 import random
 import sys
@@ -11,6 +12,12 @@ from django.apps import apps
 
 ITEMS = 100
 STOCK = 10**9
+COPIED_AT_ONCE = 50_000
+COPY_CALL = """
+INSERT INTO raftlog_scheduledcall (command, key, body, run_after, failed_at, failure)
+WITH RECURSIVE numbers(n) AS (SELECT CAST(%s AS integer) UNION ALL SELECT n + 1 FROM numbers WHERE n < %s)
+SELECT command, 'key ' || n, body, run_after + n, 0, failure FROM numbers, raftlog_scheduledcall WHERE id = 1
+"""
 
 _pool = ThreadPoolExecutor(32)  # its threads keep their connections
 
@@ -52,9 +59,39 @@ def call(callers, items, begin, end):
     return [sum(column) for column in zip(*_pool.map(caller, range(callers)), strict=True)]
 
 
+def schedule_for_next_year(count):
+    """Schedule one call, and copy its row in the database, which is much faster than schedule()."""
+    from django.db import connection
+
+    from benchmarks.commands.shop.commands import buy
+
+    buy.with_options(run_after=datetime.timedelta(days=365)).schedule(item_id=1, quantity=1)
+    with connection.cursor() as cursor:
+        for first in range(1, count, COPIED_AT_ONCE):
+            cursor.execute(COPY_CALL, [first, min(first + COPIED_AT_ONCE, count) - 1])
+
+
+def delays_of_scheduled_calls(count):
+    """Schedule calls one by one, each shortly ahead. Returns the seconds after its time at which each has begun."""
+    from benchmarks.commands.shop.commands import buy
+    from benchmarks.commands.shop.models import Order
+
+    last = Order.objects.order_by("pk").last().pk
+    times = []
+    for _ in range(count):
+        times.append(datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=random.uniform(0.03, 1)))
+        buy.with_options(run_after=times[-1]).schedule(item_id=1, quantity=1)
+        time.sleep(0.05)
+    time.sleep(2)
+    began = Order.objects.filter(pk__gt=last).order_by("pk").values_list("placed_at", flat=True)
+    return [(placed_at - due).total_seconds() for placed_at, due in zip(began, sorted(times), strict=True)]
+
+
+REQUESTS = (fill, totals, call, schedule_for_next_year, delays_of_scheduled_calls)
+
 if __name__ == "__main__":
     django.setup()
     for line in sys.stdin:
         name, *arguments = json.loads(line)
-        function = {"fill": fill, "totals": totals, "call": call}[name]
+        function = next(each for each in REQUESTS if each.__name__ == name)
         print(json.dumps(function(*arguments)), flush=True)
