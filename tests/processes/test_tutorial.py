@@ -1,8 +1,10 @@
 """The tutorials work as they are printed."""
 
+import json
 import urllib.request
 
 import pytest
+from websockets.sync.client import connect
 
 from tests import services
 from tests.processes.tutorial import NODES, Tutorial
@@ -37,6 +39,13 @@ def test_the_shop_tutorial_works_although_its_leader_is_killed(tmp_path):
     services.program("curl")
     with Tutorial(tmp_path, "docs/tutorial-shop.md") as tutorial:
         kinds = [kind for kind, _, _ in tutorial.blocks]
-        assert (kinds.count("prints"), kinds.count("kill"), kinds.count("create")) == (6, 1, 1)
+        assert (kinds.count("prints"), kinds.count("kill"), kinds.count("create")) == (6, 1, 4)
+        code = [text for kind, _, text in tutorial.blocks if kind in ("append", "write", "create")]
+        assert sum(bool(line.strip()) for text in code for line in text.splitlines()) < 150
         tutorial.follow()
         wait_until(tutorial.databases_are_equal, "the databases of all nodes are equal")
+        with connect(f"{tutorial.address('c')}/changes/".replace("http", "ws"), origin=tutorial.address("c")) as page:
+            page.send(json.dumps({"subscribe": ["shop.seat"]}))
+            assert json.loads(page.recv(30))["type"] == "subscribed"
+            tutorial.manage("b", "shell", "-c", "Seat.objects.create()")
+            assert json.loads(page.recv(30))["rows"][0]["model"] == "shop.seat"
