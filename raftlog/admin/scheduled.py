@@ -6,8 +6,7 @@ import datetime
 from typing import Any, ClassVar, Final
 
 import msgspec
-from django.contrib import admin
-from django.contrib.admin.actions import delete_selected
+from django.contrib import admin, messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
@@ -59,7 +58,7 @@ class CommandFilter(admin.SimpleListFilter):
 class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     """Keys, arguments, actors and messages require the permission `read_arguments` (rule: secrets)."""
 
-    actions = ("run_now", "delete_selected")
+    actions = ("run_now", "cancel")
     list_filter = (StateFilter, CommandFilter)
     ordering = ("failed_at", "run_after", "pk")  # as in the table's index
     sortable_by = ()
@@ -82,7 +81,12 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return ("command", "due", "state", *(private if _may_read_arguments(request) else ()))
 
     def get_search_fields(self, request: HttpRequest) -> tuple[str, ...]:
-        return ("key__exact",) if _may_read_arguments(request) else ()
+        return ("key",) if _may_read_arguments(request) else ()
+
+    def get_search_results(self, request: HttpRequest, queryset: Calls, search_term: str) -> tuple[Calls, bool]:
+        """Django would split a key at its spaces."""
+        is_search = search_term and _may_read_arguments(request)
+        return queryset.filter(key=search_term) if is_search else queryset, False
 
     def lookup_allowed(self, lookup: str, value: str, request: HttpRequest | None = None) -> bool:
         """A filter in the URL, such as `key__startswith`, would reveal a hidden value character by character."""
@@ -95,11 +99,19 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         """A call cannot be edited. The model's change permission allows running it."""
         return False
 
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Django's own pages would report success even if the call has run meanwhile."""
+        return False
+
+    def has_cancel_permission(self, request: HttpRequest) -> bool:
+        return super().has_delete_permission(request)
+
     def has_run_permission(self, request: HttpRequest) -> bool:
         return super().has_change_permission(request)
 
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         context["has_run_permission"] = self.has_run_permission(request)
+        context["has_cancel_permission"] = self.has_cancel_permission(request)
         return super().render_change_form(request, context, *args, **kwargs)
 
     # Columns
@@ -144,21 +156,38 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     @admin.action(description=_("Run selected calls now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: Calls) -> HttpResponse | None:
         if not request.POST.get("post"):
-            return self._confirmation(request, queryset)
-        for call in queryset.only("command")[:CONFIRMED_CALLS]:
-            self.log_change(request, call, "Made due.")
+            return self._confirmation(request, queryset, "run_now", _("Run these calls now?"))
+        self._log_action(request, queryset, "Asked to run it now.")
         count = scheduled.run_now(queryset, clock.wall_microseconds())
-        self.message_user(request, ngettext("%d call is now due.", "%d calls are now due.", count) % count)
+        self._report(request, count, ngettext("%d call is now due.", "%d calls are now due.", count))
         return None
 
-    @admin.action(description=_("Cancel selected calls"), permissions=["delete"])
-    def delete_selected(self, request: HttpRequest, queryset: Calls) -> Any:
-        return delete_selected(self, request, queryset)
+    @admin.action(description=_("Cancel selected calls"), permissions=["cancel"])
+    def cancel(self, request: HttpRequest, queryset: Calls) -> HttpResponse | None:
+        if not request.POST.get("post"):
+            return self._confirmation(request, queryset, "cancel", _("Cancel these calls?"))
+        self._log_action(request, queryset, "Asked to cancel it.")
+        count, _by_model = queryset.delete()
+        self._report(request, count, ngettext("%d call was cancelled.", "%d calls were cancelled.", count))
+        return None
 
-    def _confirmation(self, request: HttpRequest, queryset: Calls) -> HttpResponse:
+    def _log_action(self, request: HttpRequest, queryset: Calls, text: str) -> None:
+        for call in queryset.only("command")[:CONFIRMED_CALLS]:
+            self.log_change(request, call, text)
+
+    def _report(self, request: HttpRequest, count: int, text: str) -> None:
+        self.message_user(request, text % count)
+        if (missed := len(request.POST.getlist(ACTION_CHECKBOX_NAME)) - count) > 0:
+            text = ngettext(
+                "%d call had already run or been cancelled.", "%d calls had already run or been cancelled.", missed
+            )
+            self.message_user(request, text % missed, messages.WARNING)
+
+    def _confirmation(self, request: HttpRequest, queryset: Calls, action: str, title: Any) -> HttpResponse:
         request.current_app = self.admin_site.name
         context = self.admin_site.each_context(request) | {
-            "title": _("Run these calls now?"),
+            "title": title,
+            "action": action,
             "opts": self.opts,
             "count": queryset.count(),
             "calls": queryset.only("command")[:CONFIRMED_CALLS],

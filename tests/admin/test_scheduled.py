@@ -5,6 +5,7 @@ import types
 
 import pytest
 from django.contrib.auth.models import Permission, User
+from django.contrib.messages import get_messages
 from django.db import connection
 from django.urls import path
 
@@ -17,7 +18,7 @@ from tests.apply.warehouse.commands import OutOfStock, add_item, take
 pytestmark = pytest.mark.django_db
 
 LIST = "/admin/raftlog/scheduledcall/"
-VALUES = {"a-key", "an-argument", "a-message", "an-actor"}
+VALUES = {"a key", "an-argument", "a-message", "an-actor"}
 
 
 @pytest.fixture
@@ -28,8 +29,7 @@ def as_staff(with_admin, settings, client, monkeypatch):
 
     site = admin.AdminSite()
     site.register(ScheduledCall, ScheduledCallAdmin)
-    for method in ("log_change", "log_deletions"):  # the admin's own tables are missing
-        monkeypatch.setattr(ScheduledCallAdmin, method, lambda *_: None)
+    monkeypatch.setattr(ScheduledCallAdmin, "log_change", lambda *_: None)  # the admin's own table is missing
     settings.ROOT_URLCONF = urls = types.ModuleType("urls")
     urls.urlpatterns = [path("admin/", site.urls)]
     settings.STATIC_URL = "/static/"
@@ -54,15 +54,16 @@ def failed():
     """Store a call that waits and one that has failed, and return the primary key of the second."""
     add_item.with_options(run_after=datetime.timedelta(days=1)).schedule(name="tea")
     with raftlog.actor("an-actor"):
-        take.with_options(key="a-key").schedule(name="an-argument", quantity=1)
+        take.with_options(key="a key").schedule(name="an-argument", quantity=1)
     [call] = scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)
     failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)
     scheduled.record_failure(connection.alias, call, failure, clock.wall_microseconds())
-    return ScheduledCall.objects.get(key="a-key").pk
+    return ScheduledCall.objects.get(key="a key").pk
 
 
 def values_on(client, failed):
-    pages = [client.get(url) for url in (LIST, f"{LIST}{failed}/change/", f"{LIST}{failed}/delete/")]
+    pages = [client.get(url) for url in (LIST, f"{LIST}{failed}/change/")]
+    pages.append(client.post(LIST, {"action": "cancel", "_selected_action": failed}))
     assert [page.status_code for page in pages] == [200] * 3
     assert "Failed with OutOfStock" in pages[0].text
     return {value for value in VALUES for page in pages if value in page.text}
@@ -76,10 +77,10 @@ def test_values_are_shown_only_with_the_permission_for_arguments(as_staff, faile
 
 def test_neither_a_search_nor_a_filter_confirms_a_hidden_value(as_staff, failed):
     client = as_staff("view_scheduledcall")
-    assert client.get(LIST, {"q": "a-key"}).context["cl"].result_count == 2
+    assert client.get(LIST, {"q": "a key"}).context["cl"].result_count == 2
     for lookup in ("key", "key__startswith", "body__contains", "failure__gt"):
         assert client.get(LIST, {lookup: "a"}).status_code == 400
-    assert as_staff("view_scheduledcall", "read_arguments").get(LIST, {"q": "a-key"}).context["cl"].result_count == 1
+    assert as_staff("view_scheduledcall", "read_arguments").get(LIST, {"q": "a key"}).context["cl"].result_count == 1
 
 
 def test_the_filters(as_staff, failed):
@@ -89,7 +90,7 @@ def test_the_filters(as_staff, failed):
     assert found == [[take.name], [add_item.name], [add_item.name]]
 
 
-@pytest.mark.parametrize(("action", "permission"), [("run_now", "change"), ("delete_selected", "delete")])
+@pytest.mark.parametrize(("action", "permission"), [("run_now", "change"), ("cancel", "delete")])
 def test_an_action_needs_its_permission_and_a_confirmation(as_staff, failed, action, permission):
     def is_unchanged():
         return ScheduledCall.objects.filter(failed_at__gt=0).exists()
@@ -103,3 +104,13 @@ def test_an_action_needs_its_permission_and_a_confirmation(as_staff, failed, act
     client.post(LIST, form | {"post": "yes"})
     assert not is_unchanged()
     assert len(scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)) == (action == "run_now")
+
+
+def test_a_cancellation_that_comes_too_late_says_so(as_staff, failed):
+    ScheduledCall.objects.filter(pk=failed).delete()
+    form = {"action": "cancel", "_selected_action": failed, "post": "yes"}
+    response = as_staff("view_scheduledcall", "delete_scheduledcall").post(LIST, form)
+    assert list(map(str, get_messages(response.wsgi_request))) == [
+        "0 calls were cancelled.",
+        "1 call had already run or been cancelled.",
+    ]

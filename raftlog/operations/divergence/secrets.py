@@ -19,6 +19,8 @@ from raftlog.conf import load_settings
 
 # The cache may hold sessions.
 SECRET: Final = re.compile(r"session|passw|passphrase|secret|token|credential|cookie|cache|api_?key|private_?key", re.I)
+# These have encoded arguments and exceptions, whose names cannot be checked.
+_ENCODED: Final = frozenset({"raftlog_scheduledcall.body", "raftlog_scheduledcall.failure"})
 _POSITION: Final = re.compile(r"(column|key) \d+")  # the name of a value whose column is not known
 _PLACEHOLDER: Final = re.compile(r"hidden [0-9a-f]{8}")
 _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
@@ -49,7 +51,7 @@ def without_secret_literals(sql: str) -> str:
 
 @cache
 def _is_secret(table: str, name: str) -> bool:
-    if SECRET.search(f"{table}.{name}"):
+    if SECRET.search(column := f"{table}.{name}") or column in _ENCODED:
         return True
     if not _POSITION.fullmatch(name):
         return False

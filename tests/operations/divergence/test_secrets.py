@@ -10,6 +10,7 @@ def test_only_equal_secrets_get_equal_texts():
 
 def test_a_value_is_hidden_if_its_column_or_table_has_a_secret_name():
     assert without_secrets("user", {"name": "ann", "password": "x"}) == {"name": "ann", "password": hide("x")}
+    assert without_secrets("raftlog_scheduledcall", {"body": b"x"}) == {"body": hide(b"x")}
     assert without_secrets("django_session", {"data": "x"}) == {"data": hide("x")}
 
 
