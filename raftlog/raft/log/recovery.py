@@ -178,7 +178,7 @@ def _load_segments(
         raise
     torn = (
         f"{path}, offset {segment.position * SECTOR_BYTES}: an unfinished write after entry "
-        f"{segment.table.last_index} was cut off. A crash interrupted it before the sync, so it was never acknowledged"
+        f"{segment.table.last_index} was cut off. It looks like a write that a crash interrupted before its sync"
     )
     return LoadedLog(contents, segment, base, torn if scanner.is_torn else "")
 
