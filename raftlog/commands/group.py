@@ -121,7 +121,7 @@ class Group:
             for call in self._batch.calls:
                 if self._records and (clock.monotonic() > ends_at or result_bytes > MAX_RESULT_BYTES):
                     break
-                if self._started and not port.can_continue():
+                if self._records and not port.can_continue():
                     break
                 if call.is_scheduled and not scheduled.is_due(self._connection.alias, call, log_time):
                     self._obsolete.append(call)
@@ -176,6 +176,8 @@ class Group:
             raise _RollBack(ended.error)
         if call.attempts < MAX_ATTEMPTS and _is_conflict(ended.error):
             raise _RollBack(ended.error, is_conflict=True)
+        if call.is_scheduled and port.has_changed_session():  # the connection may be unable to record the failure
+            raise _RollBack(ended.error)
 
     def _record(
         self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "", *, is_repeat: bool = False

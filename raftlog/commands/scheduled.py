@@ -13,6 +13,7 @@ from contextlib import AbstractContextManager, contextmanager
 from math import inf
 from typing import Final
 
+from django.db import connections
 from django.db.models import QuerySet
 
 from raftlog.apply.metadata.tables import ScheduledCall
@@ -38,8 +39,18 @@ def store(alias: str, command: str, body: bytes, run_after: int, key: str | None
 
 def cancel(alias: str, command: str, key: str) -> bool:
     """Delete the command's call with this key, and return whether there was one."""
-    count, _ = ScheduledCall.objects.using(alias).filter(command=command, key=key).delete()
-    return count > 0
+    # On PostgreSQL, a DELETE that has waited for the running call does not see a successor with the same key.
+    while not _delete(alias, "command = %s AND key = %s", command, key):
+        if not ScheduledCall.objects.using(alias).filter(command=command, key=key).exists():
+            return False
+    return True
+
+
+def _delete(alias: str, condition: str, *parameters: str | int) -> int:
+    """QuerySet.delete() would run the project's signal receivers, which could make every scheduled call fail."""
+    with connections[alias].cursor() as cursor:
+        cursor.execute(f"DELETE FROM {ScheduledCall._meta.db_table} WHERE {condition}", parameters)
+        return int(cursor.rowcount)
 
 
 def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
@@ -91,7 +102,7 @@ def is_due(alias: str, call: Call, log_time: int) -> bool:
 def removing(alias: str, call: Call, savepoint: AbstractContextManager[None]) -> Iterator[None]:
     """Enter the call's savepoint, and delete its row before the function runs, which may use the same key again."""
     with savepoint:
-        _row_of(alias, call).delete()
+        _delete(alias, "id = %s", client_header(call.payload).sequence)
         yield
 
 

@@ -30,11 +30,11 @@ from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands import scheduled
 from raftlog.commands.context import CommandContext
-from raftlog.commands.failures import decode_failure
+from raftlog.commands.failures import decode_failure, encode_failure
 from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command, run_call
-from raftlog.exceptions import HistoryUnavailable, NotProposed, OutcomeUnknown
+from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.inspection.history import LoggedCall
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION
@@ -229,7 +229,10 @@ class Inline:
     def _run_scheduled(self, call: Call) -> None:
         hooks: list[Hook] = []
         with self._lock:
-            outcome = self._run(call.payload, hooks)
+            try:
+                outcome = self._run(call.payload, hooks)
+            except CommandNotSupported as error:
+                outcome = Outcome(call.key, FAILED, self._last_index, encode_failure(error))
             if outcome.status == FAILED:
                 scheduled.record_failure(self.alias, call, outcome.result, self.log_time)
         run_hooks(hooks)

@@ -4,9 +4,11 @@ import asyncio
 import datetime
 import logging
 import threading
+from math import inf
 
 import pytest
 from django.db import connection, connections, transaction
+from django.db.models.signals import pre_delete
 from django.utils import timezone, translation
 
 from raftlog.apply.failures import read_failure
@@ -14,6 +16,8 @@ from raftlog.commands import codec, scheduled
 from raftlog.commands.context import EPOCH
 from raftlog.exceptions import InsideTransaction, InvalidArguments
 from raftlog.models import ScheduledCall
+from raftlog.raft.consensus.entries import COMMAND, NO_SESSION, client_payload
+from raftlog.raft.server.calls import CallQueue
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
 from tests.waiting import wait_until
@@ -84,7 +88,8 @@ def test_a_call_that_has_changed_since_it_was_queued_is_skipped(leader, now, cha
     assert names() == {"cancel": [], "postpone": ["old"], "replace": ["new"]}[change]
 
 
-def test_a_cancellation_beside_a_running_call_loses(leader, now, declare):
+@pytest.mark.parametrize("has_successor", [False, True])
+def test_a_cancellation_beside_a_running_call_loses_or_finds_its_successor(leader, now, declare, has_successor):
     has_begun, may_end = threading.Event(), threading.Event()
 
     @declare
@@ -92,14 +97,20 @@ def test_a_cancellation_beside_a_running_call_loses(leader, now, declare):
         has_begun.set()
         assert may_end.wait(20)
         Item.objects.create(name="done")
+        if has_successor:
+            slow.with_options(run_after=SECOND, key="k").schedule()
 
     slow.with_options(run_after=now, key="k").schedule()
     leader.worker.add([call.payload for call in due(leader)])
     assert has_begun.wait(20)
     threading.Timer(0.1, may_end.set).start()
-    assert not slow.cancel("k")
+    was_cancelled = slow.cancel("k")
     leader.settle()
-    assert names() == ["done"]
+    outcomes = [(has_successor, ["done"])]
+    if connection.vendor == "sqlite":  # this node's write lock holds nothing back, so the call may lose certification
+        outcomes.append((True, []))
+    assert (was_cancelled, names()) in outcomes
+    assert not ScheduledCall.objects.exists()
 
 
 def test_a_cancellation_that_is_open_when_the_call_begins_wins(leader, now):
@@ -147,7 +158,7 @@ def test_a_call_can_schedule_its_successor_by_the_clusters_time_and_under_its_ow
     assert names() == ["1", "2"]
 
 
-@pytest.mark.parametrize("how", ["declared", "undeclared", "constraint", "closes", "unknown"])
+@pytest.mark.parametrize("how", ["declared", "undeclared", "constraint", "closes", "read-only", "unknown"])
 def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, caplog, how):
     def fails():
         Item.objects.create(name="rolled back")
@@ -155,6 +166,11 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
             Item.objects.create(name="before")
         if how == "closes":
             connection.close()
+        if how == "read-only":
+            is_sqlite = connection.vendor == "sqlite"
+            connection.cursor().execute(
+                "PRAGMA query_only = 1" if is_sqlite else "SET default_transaction_read_only = on"
+            )
         raise KeyError("as told")
 
     failing = declare(fails, raises=[KeyError] if how == "declared" else [])
@@ -187,6 +203,33 @@ def test_a_failed_call_runs_again_when_it_is_made_due_or_replaced(leader, now):
     take.with_options(run_after=now, key="b").schedule(name="tea", quantity=2)
     travel(leader, 0)
     assert (Item.objects.get().stock, ScheduledCall.objects.count()) == (2, 0)
+
+
+def test_the_projects_receivers_do_not_hear_of_a_calls_row(leader, now):
+    def fails(**arguments):
+        raise AssertionError
+
+    pre_delete.connect(fails)
+    try:
+        for key in "ab":
+            add_item.with_options(run_after=now, key=key).schedule(name=key)
+        assert add_item.cancel("a")
+        travel(leader, 0)
+    finally:
+        pre_delete.disconnect(fails)
+    assert names() == ["b"]
+
+
+def test_a_caller_waits_for_one_batch_of_scheduled_calls_at_most_and_the_other_way_round():
+    queue = CallQueue()
+    for session in (NO_SESSION, b"c" * 16):
+        for sequence in range(1, 4):
+            queue.add(client_payload(COMMAND, session, sequence, 0, b""), inf, "")
+    taken = []
+    while batch := queue.take(0.0):
+        taken.append([call.is_scheduled for call in batch])
+        queue.answered([batch[0].key])  # as if that call had used up the group's time
+    assert taken == [[kind] * count for count in (3, 2, 1) for kind in (True, False)]
 
 
 def test_a_call_has_the_language_and_time_zone_of_its_scheduler(leader, now, declare):

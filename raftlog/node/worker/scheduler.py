@@ -26,7 +26,7 @@ from raftlog.utils.redaction import error_without_values
 
 logger = logging.getLogger("raftlog.commands")
 
-MAX_QUEUED: Final = 16  # scheduled calls in the leader's queue. A caller waits behind at most this many
+MAX_QUEUED: Final = 16  # scheduled calls in the leader's queue
 MAX_COUNTED: Final = 1_000  # failed calls
 READ_INTERVAL: Final = 0.025  # seconds between two queries at least, however often the table changes
 QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a call may leave without an entry
@@ -130,4 +130,4 @@ def warn_that_nothing_is_scheduled(server: RaftServer) -> None:
         fields = log_fields("commands_held_up", node=server.state.raft.node_id, reason="no node is running")
         server.state.monitor.outside(lambda: logger.warning(text, extra=fields))
 
-    server.state.entry_watch = EntryWatch(scheduled.may_change, warn)
+    server.state.entry_watch = EntryWatch(scheduled.may_change, warn, after=server.state.raft.log.last_index)

@@ -57,6 +57,7 @@ class CallQueue:
         self._running: set[bytes] = set()  # the keys of the last batch
         # Calls that were sent again while they ran. Their sender may have applied their entry before it did that.
         self._resent: set[bytes] = set()
+        self._took_scheduled = False  # whether the last batch had scheduled calls
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -74,12 +75,17 @@ class CallQueue:
             self._resent.add(key)
 
     def take(self, now: float) -> list[Call]:
-        """Return the calls for the worker's next batch, if any. They stay in the queue."""
+        """Return the calls for the worker's next batch, if any. They stay in the queue.
+
+        Batches of scheduled calls take turns with those of callers, so that neither kind can starve the other.
+        """
         for call in [call for call in self._calls.values() if call.deadline <= now]:
             self._remove(call.key)
+        others = [call for call in self._calls.values() if call.is_scheduled != self._took_scheduled]
+        self._took_scheduled ^= bool(others)
         batch: list[Call] = []
         size = 0
-        for call in self._calls.values():
+        for call in others or self._calls.values():
             size += len(call.payload)
             if batch and (len(batch) == MAX_CALLS or size > MAX_BYTES or call.attempts or batch[0].attempts):
                 break

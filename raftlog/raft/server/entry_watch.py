@@ -12,15 +12,15 @@ _SLICE_BYTES: Final = 64 << 10
 
 
 class EntryWatch:
-    """Calls `on_match()` after an entry whose payload `matches`, and sometimes without one.
+    """Calls `on_match()` for entries above the index `after` whose payload `matches`, and sometimes without one.
 
     Monitor: held, so neither function may block.
     """
 
-    def __init__(self, matches: Callable[[bytes], bool], on_match: Callable[[], None]) -> None:
+    def __init__(self, matches: Callable[[bytes], bool], on_match: Callable[[], None], after: int = 0) -> None:
         self._matches = matches
         self._on_match = on_match
-        self._examined_index = 0
+        self._examined_index = after
 
     def advance(self, raft: Raft, index: int) -> None:
         """The database now shows the entries up to `index`."""
