@@ -51,7 +51,7 @@ class Worker:
         self._reasons: Counter[str] = Counter()  # the exceptions that attempts have raised
         self._is_raftlog = hasattr(settings, "RAFTLOG")
         if self._is_raftlog:
-            from raftlog.backends.sqlite3 import autocommit
+            from raftlog.backends.sqlite3.execution import autocommit
             from raftlog.client import write_lock
 
             self._count_calls(write_lock.ClusterWriteLocks, "take", "locks")

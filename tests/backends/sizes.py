@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 from raftlog.apply.transactions import altered, fragments, spool, step_builder
-from raftlog.backends.sqlite3.apply import references
+from raftlog.backends.sqlite3.tables import references
 from raftlog.sql import large_statements
 
 LOW = (

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from raftlog.backends.postgresql import interceptor as postgresql_control
 from raftlog.backends.postgresql.apply import session_settings as postgresql_apply_settings
-from raftlog.backends.postgresql.capture import settings as postgresql_settings
+from raftlog.backends.postgresql.catalog import settings as postgresql_settings
 from raftlog.backends.postgresql.schema import altering as postgresql_altering
 from raftlog.backends.sqlite3.apply import project_triggers
 from raftlog.backends.sqlite3.optimistic import pause
-from raftlog.backends.sqlite3.schema import altering as sqlite_altering
+from raftlog.backends.sqlite3.transaction import altering as sqlite_altering
 from tests.simulation.mutation import Patch, patched
 
 

@@ -25,7 +25,7 @@ from raftlog.uploads.change import FileChange, encode_change
 # Structs that never leave a process. Every other struct needs a fixture, and so does each type in its fields.
 IN_MEMORY = {
     "backends.postgresql.capture.stack.Change",
-    "backends.postgresql.schema.definitions._Object",
+    "backends.postgresql.catalog.definitions._Object",
     "operations.status.report.SelfReported",  # only the base class of MemberReport
     "raft.consensus.log.UnstableEntries",
     "raft.consensus.progress.Inflight",

@@ -168,7 +168,7 @@ def test_make_durable_returns_the_last_index_on_the_disk(machine, monkeypatch):
 
 
 def test_a_node_frees_the_space_of_a_large_wal(machine, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.apply.apply_port.LARGE_WAL", 0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.apply_port.LARGE_WAL", 0)
     wal = database_file().with_name(database_file().name + "-wal")
     assert wal.stat().st_size > 0
     machine.notice_other_writers()

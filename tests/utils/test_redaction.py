@@ -54,7 +54,7 @@ def test_djangos_error_reports_do_not_show_the_password_of_the_node(settings):
 def test_a_failed_probe_does_not_repeat_the_password(tmp_path):
     """Its text becomes `commit_failure` and `server_failure` in the status."""
     pytest.importorskip("psycopg")
-    from raftlog.backends.postgresql.primary.probe import try_commit
+    from raftlog.backends.postgresql.gate.probe import try_commit
 
     failure = try_commit({"host": str(tmp_path), "password": "sesame", "sslpassword": "sesame"}, 0)
     assert str(tmp_path) in failure.text

@@ -6,9 +6,9 @@ An application's statement passes through these parts, in this order:
     interceptor.py           decides how the statement runs, with what sql/ knows about its text
     execution/               runs it, with one module for each way
     sessions/                on this host's server, or on that of the primary (primary/)
-    capture/, schema/        record its rows and its changes to the schema
+    capture/, schema/        record its rows and its changes to the schema, with what catalog/ reads
     transaction/             begins its transaction, and commits that through the log
     apply/                   applies the entry on every host
 
-The other modules serve snapshots and the operator's commands.
+docs/internals/architecture.md lists all parts, in the order in which they may import each other.
 """

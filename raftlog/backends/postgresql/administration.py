@@ -13,11 +13,11 @@ from raftlog.apply.administration import Administration, Query
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
-from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
+from raftlog.backends.postgresql.connecting.side import connected
+from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
-from raftlog.backends.postgresql.schema.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
-from raftlog.backends.postgresql.snapshot.connection import connected
 from raftlog.backends.postgresql.snapshot.database import dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
 from raftlog.snapshots.file import rename_durably

@@ -20,23 +20,23 @@ from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.derived import combined
 from raftlog.backends.postgresql import connection as guarded
 from raftlog.backends.postgresql import overrides
-from raftlog.backends.postgresql.apply.apply_port import ApplyPort
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
-from raftlog.backends.postgresql.interceptor import StatementInterceptor
-from raftlog.backends.postgresql.primary import gate
-from raftlog.backends.postgresql.replication import replication_for
-from raftlog.backends.postgresql.schema.ownership import assign_own_objects
-from raftlog.backends.postgresql.schema.setup import SessionInfo, describe_session
-from raftlog.backends.postgresql.sessions.connection_parameters import (
+from raftlog.backends.postgresql.apply_port import ApplyPort
+from raftlog.backends.postgresql.connecting.connection_parameters import (
     NEEDS_DIRECT,
     direct_parameters,
     is_node_thread,
     node_parameters,
     project_role,
 )
+from raftlog.backends.postgresql.gate import gate
+from raftlog.backends.postgresql.interceptor import StatementInterceptor
+from raftlog.backends.postgresql.own_objects.ownership import assign_own_objects
+from raftlog.backends.postgresql.own_objects.setup import SessionInfo, describe_session
 from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.backends.postgresql.transaction.command_group import PostgreSQLGroup
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+from raftlog.backends.postgresql.transaction.replication import replication_for
 from raftlog.client import effects
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import ApplyStopped
@@ -53,7 +53,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)
-        self._is_direct = is_node_thread()  # whether it bypasses pools (sessions/connection_parameters.py)
+        self._is_direct = is_node_thread()  # whether it bypasses pools (connecting/connection_parameters.py)
         self._has_node_role = False  # whether it logs in as the node's own role, to apply the log
 
     def get_connection_params(self) -> dict[str, Any]:

@@ -15,9 +15,9 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends.derived import guarded_cursor
 from raftlog.backends.postgresql import psycopg_internals
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.interceptor import CLOSED, StatementInterceptor
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.statements import TWO_PHASE_REFUSAL
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State

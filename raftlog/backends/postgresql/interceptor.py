@@ -236,7 +236,7 @@ class StatementInterceptor:
 
 
 class ApplyingInterceptor(StatementInterceptor):
-    """Takes the place of StatementInterceptor while a connection applies the log (apply/apply_port.py).
+    """Takes the place of StatementInterceptor while a connection applies the log (apply_port.py).
 
     It sends the state machine's statements to this host's server unchanged.
     """

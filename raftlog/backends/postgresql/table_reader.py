@@ -13,15 +13,15 @@ import psycopg
 from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
+from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.apply.versions import Versions
-from raftlog.backends.postgresql.capture.row_text import CANONICAL, Image, fields, record
-from raftlog.backends.postgresql.primary.gate import begin_consistent, has_interrupted_commit
-from raftlog.backends.postgresql.schema import definitions
-from raftlog.backends.postgresql.schema.column_types import identifier
-from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA, computed_values
-from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import own_schema
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.catalog import definitions
+from raftlog.backends.postgresql.catalog.column_types import identifier
+from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA, computed_values
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.gate.gate import begin_consistent, has_interrupted_commit
+from raftlog.backends.postgresql.own_objects.setup import own_schema
+from raftlog.backends.postgresql.sql.row_text import CANONICAL, Image, fields, record
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.operations.divergence.definitions import Definitions
 

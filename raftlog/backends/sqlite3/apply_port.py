@@ -20,7 +20,7 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import WriteSet, decode_write_set
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.utils import clock
 
 LARGE_WAL: Final = 16 << 20  # bytes; four times the size at which SQLite checkpoints by default

@@ -12,19 +12,19 @@ from django.db.backends.sqlite3 import base as stock
 
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
-from raftlog.backends.sqlite3.apply.apply_port import ApplyPort
-from raftlog.backends.sqlite3.command_group import SQLiteGroup
+from raftlog.backends.sqlite3.apply_port import ApplyPort
 from raftlog.backends.sqlite3.connection.file import FILLING, DatabaseFile, is_complete, open_existing
 from raftlog.backends.sqlite3.connection.raw import Connection, Cursor
 from raftlog.backends.sqlite3.connection.side import SideConnection
 from raftlog.backends.sqlite3.forking import transactions, wrappers
-from raftlog.backends.sqlite3.inline import InlineTransaction
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
 from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
-from raftlog.backends.sqlite3.optimistic.key_allocation import automatic_keys
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.command_group import SQLiteGroup
+from raftlog.backends.sqlite3.transaction.inline import InlineTransaction
+from raftlog.backends.sqlite3.transaction.key_allocation import automatic_keys
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import log_for
 from raftlog.exceptions.database import DatabaseLocked, TransactionConflict, TransactionNotProposed

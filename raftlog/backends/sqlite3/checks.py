@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off, why_no_virtual_tables
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, why_no_virtual_tables
 from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
 from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
 from raftlog.backends.sqlite3.sql import pragmas

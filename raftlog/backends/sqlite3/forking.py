@@ -21,7 +21,7 @@ from django.db import connections
 
 from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 

@@ -14,7 +14,7 @@ import atexit
 from typing import Final, NamedTuple
 
 from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 
 MAX_IDLE: Final = 16  # for all databases together
 

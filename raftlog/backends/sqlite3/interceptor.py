@@ -15,15 +15,15 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
-from raftlog.backends.sqlite3 import upkeep
-from raftlog.backends.sqlite3.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
-from raftlog.backends.sqlite3.optimistic.fast_insert import FastInsert
+from raftlog.backends.sqlite3.execution import upkeep
+from raftlog.backends.sqlite3.execution.autocommit import run_in_autocommit
+from raftlog.backends.sqlite3.execution.fast_insert import FastInsert
+from raftlog.backends.sqlite3.execution.writer import Writer
 from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
 from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo, describe
-from raftlog.backends.sqlite3.transaction import Transaction
-from raftlog.backends.sqlite3.writer import Writer
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.freshness import Freshness
 from raftlog.client.in_command import refuse_end_of_transaction

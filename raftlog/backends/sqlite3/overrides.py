@@ -19,7 +19,7 @@ from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
-from raftlog.backends.sqlite3.optimistic.fast_insert import PlainInsert
+from raftlog.backends.sqlite3.execution.fast_insert import PlainInsert
 from raftlog.client import effects
 
 # Django looks up all five compilers in DatabaseOperations.compiler_module.

@@ -124,7 +124,7 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
         return {}
     from psycopg.conninfo import conninfo_to_dict  # psycopg is optional
 
-    from raftlog.backends.postgresql.sessions.connection_parameters import published_address
+    from raftlog.backends.postgresql.connecting.connection_parameters import published_address
 
     published = conninfo_to_dict(published_address(settings.database))
     host, database = published["host"], str(published.get("dbname", "DATABASE"))

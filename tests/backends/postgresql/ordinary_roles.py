@@ -5,7 +5,7 @@ from contextlib import closing, contextmanager
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from raftlog.backends.postgresql.schema.ownership import assign_own_objects
+from raftlog.backends.postgresql.own_objects.ownership import assign_own_objects
 from tests.backends import postgresql
 
 # Each object with its owner and privileges. An ACL of NULL means the same as the default one.

@@ -8,8 +8,8 @@ import pytest
 from django.db import OperationalError, transaction
 
 from raftlog.apply.metadata.tables import ensure_tables
-from raftlog.backends.postgresql.apply.apply_port import ApplyPort
 from raftlog.backends.postgresql.apply.unblocker import parameters_of
+from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.exceptions import ApplyStopped
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.divergence.differences import remainders

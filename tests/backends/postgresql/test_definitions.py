@@ -6,7 +6,7 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from raftlog.backends.postgresql.schema import definitions
+from raftlog.backends.postgresql.catalog import definitions
 from tests import services
 from tests.backends import postgresql
 

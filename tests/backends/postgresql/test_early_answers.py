@@ -22,7 +22,7 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
-from raftlog.backends.postgresql.primary import gate
+from raftlog.backends.postgresql.gate import gate
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
 from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch, client_payload

@@ -12,7 +12,7 @@ from django.urls import path
 
 from raftlog import retry_on_conflict
 from raftlog.apply.transactions.write_set import Abort
-from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.exceptions.database import PrimaryLost
 from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running, connect

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.primary.gate import Gate, table_of
+from raftlog.backends.postgresql.gate.gate import Gate, table_of
 from raftlog.exceptions.database import PrimaryLost
 from tests.backends.postgresql import SCHEMA, Cluster, connect
 

@@ -6,7 +6,7 @@ from django.contrib.auth.models import Group, User
 from django.core.management import call_command
 from django.db import DatabaseError, IntegrityError, models, transaction
 
-from raftlog.backends.postgresql.capture.row_text import fields, record
+from raftlog.backends.postgresql.sql.row_text import fields, record
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import Database, connect
 

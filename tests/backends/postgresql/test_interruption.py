@@ -10,7 +10,7 @@ from django.db import Error, transaction
 
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import Abort, decode_write_set
-from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.transaction import interruption
 from raftlog.exceptions.database import TransactionNotProposed
 from tests.backends.postgresql import SCHEMA, Cluster, Host

@@ -10,8 +10,8 @@ from django.db import OperationalError, connections, transaction
 
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import Abort, decode_write_set
-from raftlog.backends.postgresql.capture import settings
-from raftlog.backends.postgresql.primary import gate
+from raftlog.backends.postgresql.catalog import settings
+from raftlog.backends.postgresql.gate import gate
 from raftlog.exceptions.database import (
     NotReplicable,
     TransactionConflict,

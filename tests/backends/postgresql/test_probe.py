@@ -4,7 +4,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.backends.postgresql.primary import probe
+from raftlog.backends.postgresql.gate import probe
 from tests import server_faults, services
 from tests.backends.postgresql import Replica
 from tests.waiting import wait_until

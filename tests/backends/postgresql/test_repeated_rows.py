@@ -15,7 +15,7 @@ from raftlog.apply.transactions import step_builder
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.postgresql.apply import check_constraints
-from raftlog.backends.postgresql.schema.table_schema import Schema
+from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.feed.changes import names_in_feed
 from raftlog.operations.divergence.differences import COMPUTED

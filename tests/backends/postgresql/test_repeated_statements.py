@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.schema.materialized_views import refilling
+from raftlog.backends.postgresql.apply.materialized_views import refilling
 from raftlog.exceptions import NotReplicable
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ordinary_cluster

@@ -8,7 +8,7 @@ from psycopg.types import TypeInfo
 from psycopg.types.hstore import register_hstore
 
 from raftlog.apply.transactions.write_set import decode_write_set
-from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, Cluster
 from tests.waiting import wait_until

@@ -12,7 +12,7 @@ from django.db.backends.signals import connection_created
 from psycopg import ClientCursor
 from psycopg import sql as composition
 
-from raftlog.backends.postgresql.primary import gate
+from raftlog.backends.postgresql.gate import gate
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 from tests.backends import postgresql
 from tests.backends.postgresql import Cluster, Running

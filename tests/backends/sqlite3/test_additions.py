@@ -10,7 +10,7 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from raftlog.apply.transactions.write_set import UPDATE, Addition, decode_write_set
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.cluster import Cluster

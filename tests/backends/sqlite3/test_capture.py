@@ -7,7 +7,7 @@ from django.db import IntegrityError, transaction
 
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import ALIAS, contents
 

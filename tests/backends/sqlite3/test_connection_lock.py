@@ -9,7 +9,7 @@ import pytest
 from django.db import transaction
 
 from raftlog.backends.sqlite3.locks.watchdog import watchdog
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.client.effects import Effects
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import FAST_PATH, decode_write_set, is_same
 from raftlog.backends.sqlite3.apply.applier import scan
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
-from raftlog.backends.sqlite3.optimistic.fast_insert import Unpredictable, stored_value
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.execution.fast_insert import Unpredictable, stored_value
 from raftlog.backends.sqlite3.schema.columns import affinity
 from tests.backends.cluster import Cluster
 

@@ -9,7 +9,7 @@ from math import inf
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.locks.watchdog import watchdog
 from raftlog.backends.sqlite3.optimistic.hold_limit import IDLE_LIMIT
 from raftlog.backends.transaction import State

@@ -7,7 +7,7 @@ import pytest
 from django.db import OperationalError, transaction
 
 from raftlog.backends.sqlite3 import snapshot as snapshots
-from raftlog.backends.sqlite3 import upkeep
+from raftlog.backends.sqlite3.execution import upkeep
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 from tests.backends.conftest import ALIAS
 
@@ -165,8 +165,8 @@ def test_vacuum_fails_and_copies_as_on_sqlite(database, tmp_path):
 
 
 def test_a_large_wal_shrinks_without_another_write(database, tmp_path, monkeypatch):
-    monkeypatch.setattr("raftlog.backends.sqlite3.apply.apply_port.LARGE_WAL", 1_000_000)
-    monkeypatch.setattr("raftlog.backends.sqlite3.apply.apply_port.RELEASE_INTERVAL", 0.0)
+    monkeypatch.setattr("raftlog.backends.sqlite3.apply_port.LARGE_WAL", 1_000_000)
+    monkeypatch.setattr("raftlog.backends.sqlite3.apply_port.RELEASE_INTERVAL", 0.0)
     wal = tmp_path / "db.sqlite3-wal"
     with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as reader:
         reader.executescript("BEGIN; SELECT count(*) FROM plain")

@@ -11,9 +11,9 @@ from django.db import IntegrityError, OperationalError, transaction
 
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.sqlite3 import snapshot as snapshots
+from raftlog.backends.sqlite3.connection import authorizer
 from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.backends.sqlite3.sql import authorizer
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from raftlog.operations.divergence.digest import Digest, PinnedReader

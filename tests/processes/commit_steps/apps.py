@@ -2,7 +2,7 @@
 
 from django.apps import AppConfig
 
-from raftlog.backends.postgresql.primary.gate import Gate
+from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.transaction.commit import Commit
 from raftlog.client.node_log import NodeLog
 from raftlog.conf import load_settings

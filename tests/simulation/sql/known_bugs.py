@@ -58,7 +58,7 @@ def _result_depends_on_batch() -> list[Patch]:
 @mutation("capture-kept-after-rollback", "a rollback to a savepoint leaves what was captured", workload="sql")
 def _capture_kept_after_rollback() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.transaction import Transaction
+    from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 
     def rollback_to(self: Any, *arguments: Any) -> None:
         captured = list(self.capture.sink.changes)

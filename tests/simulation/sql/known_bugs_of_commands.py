@@ -68,7 +68,7 @@ def _time_before_arrival() -> list[Patch]:
 @mutation("failed-call-keeps-rows", "a call has no savepoint of its own", workload="sql")
 def _failed_call_keeps_rows() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.command_group import SQLiteGroup
+    from raftlog.backends.sqlite3.transaction.command_group import SQLiteGroup
 
     return [(SQLiteGroup, "savepoint", lambda self: nullcontext())]
 
@@ -96,7 +96,7 @@ def _failure_outlives_its_group() -> list[Patch]:
 @mutation("constraints-checked-for-group", "deferred constraints are checked only at the commit", workload="sql")
 def _constraints_checked_for_group() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.command_group import SQLiteGroup
+    from raftlog.backends.sqlite3.transaction.command_group import SQLiteGroup
 
     return [(SQLiteGroup, "end_call", lambda self, position: None)]
 

@@ -1,1 +1,1 @@
-"""Applies committed entries to this host's PostgreSQL database. Start with apply_port.py."""
+"""Applies committed entries to this host's PostgreSQL database. Start with applier.py."""

@@ -56,16 +56,16 @@ from raftlog.backends.postgresql.apply.merged_steps import MergedSteps
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.backends.postgresql.apply.statements import StatementRepeater
+from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
 from raftlog.backends.postgresql.capture.proof import run_with_checksum
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
-from raftlog.backends.postgresql.primary.gate import SCHEMA_CHANGES, Gate
-from raftlog.backends.postgresql.schema.definitions import Tracker
-from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import make_tables, transaction_block
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.catalog.definitions import Tracker
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.gate.gate import SCHEMA_CHANGES, Gate
+from raftlog.backends.postgresql.own_objects.setup import make_tables, transaction_block
 
 BEGIN_APPLY: Final = f"BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; {SWITCH_OFF}"
 MAX_DIFFERENCES: Final = 5  # that are named in the reason for a snapshot

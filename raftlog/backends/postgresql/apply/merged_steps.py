@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.row_writer import RowWriter, carries_old_rows
+from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.capture import sequences
-from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
 
 
 class _Move(NamedTuple):

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any
 
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
 
 _cached = lru_cache(maxsize=1024)
 

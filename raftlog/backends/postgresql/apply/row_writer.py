@@ -11,11 +11,11 @@ from typing import Any, NoReturn
 
 from raftlog.apply.transactions.results import ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash
+from raftlog.backends.postgresql.apply import row_sql
 from raftlog.backends.postgresql.apply.batching_cursor import CHANGES_A_ROW, BatchingCursor
-from raftlog.backends.postgresql.capture.row_text import Image, record
-from raftlog.backends.postgresql.schema import row_sql
-from raftlog.backends.postgresql.schema.rows import StoredRow, TableRows
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.apply.table_rows import StoredRow, TableRows
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.sql.row_text import Image, record
 from raftlog.utils.redaction import key_without_secrets
 
 

@@ -13,11 +13,11 @@ from typing import Final
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
-from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.capture.settings import set_all
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
-from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
-from raftlog.backends.postgresql.schema.table_schema import Schema
+from raftlog.backends.postgresql.catalog.settings import set_all
+from raftlog.backends.postgresql.catalog.table_schema import Schema
+from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
+from raftlog.backends.postgresql.sql.row_text import CANONICAL
 
 # With row_security off, a policy that applies to the node raises an error instead of hiding rows.
 _FOR_ENTRIES: Final = (

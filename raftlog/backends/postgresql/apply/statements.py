@@ -36,16 +36,16 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.backends.postgresql.apply import check_constraints, confinement
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
+from raftlog.backends.postgresql.apply.materialized_views import refilling
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.session_settings import SessionSettings
+from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.capture.changes import BEGIN_SCHEMA_STATEMENT, END_SCHEMA_STATEMENT, START, Capture
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
 from raftlog.backends.postgresql.capture.stack import Change
 from raftlog.backends.postgresql.capture.triggers import install
-from raftlog.backends.postgresql.schema.definitions import Tracker
-from raftlog.backends.postgresql.schema.materialized_views import refilling
-from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.catalog.definitions import Tracker
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.sql import rewriting
 
 _FIRE_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"

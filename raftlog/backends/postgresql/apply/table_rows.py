@@ -15,10 +15,9 @@ import psycopg
 from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.altered import BATCH
 from raftlog.apply.transactions.fingerprint import sum_of
-from raftlog.backends.postgresql.apply import check_constraints
-from raftlog.backends.postgresql.capture.row_text import Image, record
-from raftlog.backends.postgresql.schema import row_sql
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.apply import check_constraints, row_sql
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.sql.row_text import Image, record
 
 _IS_POPULATED: Final = "SELECT relispopulated FROM pg_class WHERE oid = %s"
 _DELETE_BATCH: Final = 50_000  # rows. Without a key, each batch may take a pass over the table

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.sessions.connection_parameters import direct_parameters, has_pooler
+from raftlog.backends.postgresql.connecting.connection_parameters import direct_parameters, has_pooler
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields

@@ -12,7 +12,7 @@ from typing import Final
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions import versions
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
-from raftlog.backends.postgresql.schema.column_types import identifier
+from raftlog.backends.postgresql.catalog.column_types import identifier
 
 _TABLE_VERSIONS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_tables (name text PRIMARY KEY, changed bigint NOT NULL, "

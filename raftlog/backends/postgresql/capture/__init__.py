@@ -1,1 +1,1 @@
-"""Records a transaction's rows, sequences, settings and notifications for its entry. Start with changes.py."""
+"""Records a transaction's rows, sequences and notifications for its entry. Start with changes.py."""

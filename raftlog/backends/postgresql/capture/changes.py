@@ -36,7 +36,7 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.backends.postgresql.capture.stack import EMPTY, INCOMPLETE, Change, ChangeStack
 from raftlog.backends.postgresql.capture.triggers import CAPTURED
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
 from raftlog.exceptions.database import NotReplicable
 
 # What the write set needs besides rows. The server reports only a note's number, at its place among the rows.

@@ -10,8 +10,8 @@ from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
 from raftlog.backends.postgresql.capture.triggers import NOT_CAPTURING
-from raftlog.backends.postgresql.primary.gate import OPTIONS
-from raftlog.backends.postgresql.schema.table_schema import OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.catalog.table_schema import OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.gate.gate import OPTIONS
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(

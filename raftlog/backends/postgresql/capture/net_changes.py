@@ -27,7 +27,7 @@ from raftlog.apply.transactions.write_set import (
     Updates,
     row_hash,
 )
-from raftlog.backends.postgresql.capture.row_text import Image
+from raftlog.backends.postgresql.sql.row_text import Image
 
 OLD_ROW_BYTES: Final = 32 << 10  # of old images in one entry. Beyond this, reading them costs less than sending them
 

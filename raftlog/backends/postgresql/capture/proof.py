@@ -7,7 +7,7 @@ from typing import Any
 import psycopg
 
 from raftlog.apply.transactions.write_set import Replay
-from raftlog.backends.postgresql.schema.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
 
 
 def run_with_checksum(cursor: psycopg.Cursor[Any], table_schema: PostgreSQLTable, step: Replay) -> tuple[int, int]:

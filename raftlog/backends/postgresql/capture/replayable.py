@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 import psycopg
 
 from raftlog.apply.transactions.write_set import Replay
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED, Schema
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import IS_REPLICATED, Schema
 from raftlog.sql.files import load_sql
 from raftlog.sql.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
 from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens

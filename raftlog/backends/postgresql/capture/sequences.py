@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.backends.postgresql.primary.gate import OPTIONS
+from raftlog.backends.postgresql.gate.gate import OPTIONS
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__, options=OPTIONS)

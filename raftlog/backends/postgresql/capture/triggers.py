@@ -24,9 +24,9 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.table_schema import HAS_OWN_TRIGGER, IS_PROJECT_TABLE, OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import HAS_OWN_TRIGGER, IS_PROJECT_TABLE, OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.sql.row_text import CANONICAL
 from raftlog.sql.files import load_sql
 
 # SQLSTATEs of the triggers' messages and errors.

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import psycopg
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.sql.files import load_sql
 
 # Catalogs of objects that have a schema, and so may be temporary, with the column that names it.

@@ -23,10 +23,10 @@ import msgspec
 import psycopg
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
-from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.computed import UNFINISHED_INDEX
-from raftlog.backends.postgresql.schema.table_schema import OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.catalog.computed import UNFINISHED_INDEX
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.sql.row_text import CANONICAL
 from raftlog.sql.files import load_sql
 
 DROPPED: Final = b""  # in place of a digest

@@ -20,9 +20,9 @@ import msgspec
 import psycopg
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, TableSchema, quoted
-from raftlog.backends.postgresql.capture.row_text import Image, fields
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.column_types import DESCRIPTION, ColumnType, identifier
+from raftlog.backends.postgresql.catalog.column_types import DESCRIPTION, ColumnType, identifier
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.sql.row_text import Image, fields
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, SessionEffects, of_stored_code
 from raftlog.sql.files import load_sql
 

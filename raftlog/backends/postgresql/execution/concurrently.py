@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftlog.backends.postgresql.capture import settings
+from raftlog.backends.postgresql.catalog import settings
+from raftlog.backends.postgresql.catalog.catalog_changes import STATE, CatalogState
 from raftlog.backends.postgresql.execution.call import Call
-from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import StatementInfo, describe, without_concurrently

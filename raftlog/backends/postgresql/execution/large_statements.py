@@ -19,13 +19,13 @@ from psycopg.pq import TransactionStatus
 from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.proof import run_with_checksum
-from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.capture.replayable import as_replay
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.execution.call import NO_RESULT, Call, raise_if_not_captured
-from raftlog.backends.postgresql.schema.table_schema import Schema
+from raftlog.backends.postgresql.sessions.aborting import abort_on_error
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sql.replayable import as_replay
-from raftlog.backends.postgresql.transaction.aborting import abort_on_error
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql import large_statements
 from raftlog.sql.conditions import Equal, analyse

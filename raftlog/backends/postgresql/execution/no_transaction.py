@@ -16,7 +16,7 @@ import psycopg
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.execution.call import Call
 from raftlog.backends.postgresql.execution.read_tables import marks_of_query
-from raftlog.backends.postgresql.schema.setup import transaction_block
+from raftlog.backends.postgresql.own_objects.setup import transaction_block
 from raftlog.backends.postgresql.sessions import catalog_cache
 from raftlog.backends.postgresql.sessions.router import Router
 from raftlog.backends.postgresql.sessions.session import Session

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.table_schema import IS_REPLICATED
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import IS_REPLICATED
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.freshness import marks_of_names

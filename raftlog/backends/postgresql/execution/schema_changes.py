@@ -15,17 +15,18 @@ import msgspec
 import psycopg
 
 from raftlog.apply.transactions.write_set import SequencePositions, Statement, StatementResult
-from raftlog.backends.postgresql.capture.settings import query
 from raftlog.backends.postgresql.capture.triggers import install
+from raftlog.backends.postgresql.catalog import definitions
+from raftlog.backends.postgresql.catalog.catalog_changes import STATE, CatalogState
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captured
-from raftlog.backends.postgresql.schema import clock_constants, definitions
-from raftlog.backends.postgresql.schema.catalog_changes import STATE, CatalogState
+from raftlog.backends.postgresql.schema import clock_constants
 from raftlog.backends.postgresql.schema.partition_bounds import with_stored_bounds
-from raftlog.backends.postgresql.schema.table_schema import IS_UNLOGGED
+from raftlog.backends.postgresql.sessions.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.statements import without_concurrently
-from raftlog.backends.postgresql.transaction.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.postgresql.transaction.stored_code import CHANGES_OWN_OBJECTS, USES_TEMPORARY_OBJECTS, FirstRun

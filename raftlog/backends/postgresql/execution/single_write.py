@@ -15,9 +15,9 @@ import psycopg
 
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.capture.triggers import MANY_ROWS
+from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.execution import large_statements
 from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captured
-from raftlog.backends.postgresql.schema.table_schema import Schema
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction

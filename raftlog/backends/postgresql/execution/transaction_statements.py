@@ -13,7 +13,7 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.execution.call import Call
-from raftlog.backends.postgresql.transaction.aborting import ABORT
+from raftlog.backends.postgresql.sessions.aborting import ABORT
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.in_command import refuse_end_of_transaction

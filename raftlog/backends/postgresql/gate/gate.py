@@ -26,7 +26,7 @@ from psycopg.sql import quote
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.primary.prepared import finish_prepared
+from raftlog.backends.postgresql.gate.prepared import finish_prepared
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields

@@ -16,8 +16,8 @@ from psycopg import errors
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.primary import gate
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.gate import gate
 from raftlog.sql.files import load_sql
 
 TIMEOUT: Final = 2  # seconds to connect, and again to commit

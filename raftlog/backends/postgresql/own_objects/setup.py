@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 import psycopg
 
 from raftlog.backends.postgresql.capture import effects, notifications, sequences, triggers
-from raftlog.backends.postgresql.capture.row_text import CANONICAL
-from raftlog.backends.postgresql.primary import gate, probe
-from raftlog.backends.postgresql.schema import catalog_changes, definitions
+from raftlog.backends.postgresql.catalog import catalog_changes, definitions
+from raftlog.backends.postgresql.gate import gate, probe
 from raftlog.backends.postgresql.sql import rewriting
+from raftlog.backends.postgresql.sql.row_text import CANONICAL
 from raftlog.sql.files import load_sql
 
 # An advisory lock for the connection that creates the tables, or that applies its own entries.

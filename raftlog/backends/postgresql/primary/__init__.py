@@ -1,1 +1,1 @@
-"""The primary: choosing it, admitting its transactions, and replacing it when it fails. Start with supervisor.py."""
+"""The primary: choosing it, watching its transactions, and replacing it when it fails. Start with supervisor.py."""

@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftlog.apply.transactions.write_set import Primary
-from raftlog.backends.postgresql.primary.probe import TIMEOUT, Failure, try_commit
+from raftlog.backends.postgresql.connecting import connection_parameters
+from raftlog.backends.postgresql.gate.probe import TIMEOUT, Failure, try_commit
 from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
-from raftlog.backends.postgresql.sessions import connection_parameters
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import PEER_TIMEOUT, in_parallel

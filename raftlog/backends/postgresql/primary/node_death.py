@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import psycopg
 
-from raftlog.backends.postgresql.sessions.connection_parameters import parameters_for
+from raftlog.backends.postgresql.connecting.connection_parameters import parameters_for
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.client.transaction_log import TransactionLog
 
 TIMEOUT: Final = 2  # seconds in which the primary's server accepts a connection, and then answers

@@ -19,10 +19,10 @@ from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import Recent, decode_recent
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, Abort, Primary, WriteSet, encode_write_set
-from raftlog.backends.postgresql.primary.gate import Gate
-from raftlog.backends.postgresql.schema.setup import own_schema
-from raftlog.backends.postgresql.sessions.connection_parameters import node_parameters, published_address
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.connecting.connection_parameters import node_parameters, published_address
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.gate.gate import Gate
+from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError

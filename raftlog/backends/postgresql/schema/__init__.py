@@ -1,1 +1,1 @@
-"""Table schemas, schema changes, and the objects that raftlog keeps in the database (setup.py)."""
+"""What a schema change needs beyond its SQL: the altered tables, roles, partition bounds and concurrent indexes."""

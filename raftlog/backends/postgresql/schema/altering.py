@@ -20,13 +20,13 @@ from psycopg.pq import TransactionStatus
 from raftlog.apply.transactions.altered import KeptTable
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Altered
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.schema.definitions import Tracker
-from raftlog.backends.postgresql.schema.rows import TableRows
-from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
-from raftlog.backends.postgresql.schema.table_schema import HAS_OWN_TRIGGER, HAS_ROWS, PostgreSQLTable
+from raftlog.backends.postgresql.apply.table_rows import TableRows
+from raftlog.backends.postgresql.capture.replayable import computes
+from raftlog.backends.postgresql.catalog.definitions import Tracker
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import HAS_OWN_TRIGGER, HAS_ROWS, PostgreSQLTable
+from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sql.replayable import computes
 from raftlog.backends.postgresql.sql.statements import extension_name
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql

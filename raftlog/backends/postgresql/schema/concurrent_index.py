@@ -19,7 +19,7 @@ import psycopg
 from psycopg.sql import SQL, Literal
 
 from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
-from raftlog.backends.postgresql.schema.computed import UNFINISHED_INDEX
+from raftlog.backends.postgresql.catalog.computed import UNFINISHED_INDEX
 from raftlog.backends.postgresql.sql.statements import without_concurrently
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError, RaftlogWarning

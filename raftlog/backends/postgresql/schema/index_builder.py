@@ -15,9 +15,9 @@ import msgspec
 import psycopg
 from psycopg.pq import ExecStatus
 
-from raftlog.backends.postgresql.capture.settings import set_all
+from raftlog.backends.postgresql.catalog.settings import set_all
+from raftlog.backends.postgresql.connecting.side import connected
 from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, BUILT, REQUEST, Build, drop_unfinished
-from raftlog.backends.postgresql.snapshot.connection import connected
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.raft.server.component import AskPeer, Component, request

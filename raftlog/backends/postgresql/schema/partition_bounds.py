@@ -12,8 +12,8 @@ from typing import Final
 
 from psycopg.sql import quote
 
+from raftlog.backends.postgresql.sessions.aborting import refuse_and_abort
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.transaction.aborting import refuse_and_abort
 from raftlog.sql.files import load_sql
 from raftlog.sql.large_statements import name_at
 from raftlog.sql.tokens import Words, postgresql_tokens

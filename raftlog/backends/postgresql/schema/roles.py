@@ -18,8 +18,8 @@ import psycopg
 from django.db import connections
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.capture.settings import query
-from raftlog.backends.postgresql.sessions.connection_parameters import node_parameters, project_role
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.connecting.connection_parameters import node_parameters, project_role
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings

@@ -70,7 +70,7 @@ def describe_own_server(settings: Settings, timeout: float) -> PublishedServer |
     """Inspect this host's server, and check that something listens at its published address."""
     from psycopg.conninfo import conninfo_to_dict
 
-    from raftlog.backends.postgresql.sessions import connection_parameters
+    from raftlog.backends.postgresql.connecting import connection_parameters
 
     try:
         info = inspect_server(_local_parameters(settings) | connection_parameters.direct_parameters(), timeout)
@@ -102,7 +102,7 @@ def _is_listening(host: str, port: int, timeout: float) -> bool:
 
 def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float) -> dict[str, Attempt]:
     """Connect to the published address of each member's server, as this host's applications would."""
-    from raftlog.backends.postgresql.sessions.connection_parameters import parameters_for
+    from raftlog.backends.postgresql.connecting.connection_parameters import parameters_for
 
     local_parameters = _local_parameters(settings)
     timeout = min(timeout, MAX_TIMEOUT)
@@ -130,6 +130,6 @@ def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
 
 
 def _local_parameters(settings: Settings) -> dict[str, Any]:
-    from raftlog.backends.postgresql.sessions.connection_parameters import application_parameters
+    from raftlog.backends.postgresql.connecting.connection_parameters import application_parameters
 
     return application_parameters(settings.database)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftlog.backends.postgresql.schema.table_schema import Catalog
+from raftlog.backends.postgresql.catalog.table_schema import Catalog
 from raftlog.utils import clock
 
 MAX_AGE: Final = 1.0  # seconds for which a query may be routed by an outdated list of views

@@ -13,8 +13,8 @@ import psycopg
 from psycopg import errors, pq
 from psycopg.conninfo import make_conninfo
 
-from raftlog.backends.postgresql.sessions.connection_parameters import direct_parameters, parameters_for
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.connecting.connection_parameters import direct_parameters, parameters_for
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 
 TIMEOUT: Final = 2  # seconds in which a running server accepts a connection, and then answers
 _TIME_LIMITS: Final = ("25P03", "25P04")  # idle_in_transaction_session_timeout and transaction_timeout

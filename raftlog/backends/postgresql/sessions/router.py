@@ -23,10 +23,11 @@ from raftlog.apply.transactions.versions import decode_recent
 from raftlog.apply.transactions.write_set import Primary
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import START
-from raftlog.backends.postgresql.primary import failover, gate
-from raftlog.backends.postgresql.schema.table_schema import UNKNOWN_VERSION
+from raftlog.backends.postgresql.catalog.table_schema import UNKNOWN_VERSION
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.gate import gate
+from raftlog.backends.postgresql.sessions import failover
 from raftlog.backends.postgresql.sessions.session import Session, open_remote
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed

@@ -20,14 +20,14 @@ from psycopg.pq.abc import PGresult
 from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql import psycopg_internals
-from raftlog.backends.postgresql.capture import settings
 from raftlog.backends.postgresql.capture.changes import Capture
-from raftlog.backends.postgresql.schema.setup import IDLE_TIMEOUT, describe_session
-from raftlog.backends.postgresql.schema.table_schema import Schema
+from raftlog.backends.postgresql.catalog import settings
+from raftlog.backends.postgresql.catalog.table_schema import Schema
+from raftlog.backends.postgresql.connecting.connection_parameters import KEEP_ALIVE, parameters_for
+from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
+from raftlog.backends.postgresql.own_objects.setup import IDLE_TIMEOUT, describe_session
 from raftlog.backends.postgresql.sessions import catalog_cache
-from raftlog.backends.postgresql.sessions.connection_parameters import KEEP_ALIVE, parameters_for
 from raftlog.backends.postgresql.sessions.type_oids import TypeOids
-from raftlog.backends.postgresql.sessions.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sql.session_effects import Effect
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock

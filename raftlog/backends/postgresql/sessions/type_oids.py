@@ -13,7 +13,7 @@ import psycopg
 from psycopg.adapt import AdaptersMap
 
 from raftlog.backends.postgresql import psycopg_internals
-from raftlog.backends.postgresql.capture.settings import query
+from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.sql.files import load_sql
 
 FIRST_USER_OID: Final = 16_384  # lower OIDs belong to PostgreSQL's built-in objects

@@ -32,8 +32,8 @@ from django.db import connections
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
 from raftlog.backends.postgresql.snapshot import extension_tables
-from raftlog.backends.postgresql.snapshot.connection import fetch_value, snapshot_session
 from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
 from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.backends.postgresql.snapshot.sql_dump import load, write_view_rows

@@ -17,7 +17,7 @@ from typing import IO, Any, Final, NamedTuple
 import psycopg
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.schema.table_schema import IS_READ_ONLY_EXTENSION
+from raftlog.backends.postgresql.catalog.table_schema import IS_READ_ONLY_EXTENSION
 from raftlog.backends.postgresql.snapshot.sql_dump import EXTENSION_ROWS, PREAMBLE, heading
 from raftlog.sql.files import load_sql
 

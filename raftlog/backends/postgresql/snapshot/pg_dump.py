@@ -14,7 +14,7 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 
-from raftlog.backends.postgresql.snapshot.connection import connection_parameters
+from raftlog.backends.postgresql.connecting.side import connection_parameters
 from raftlog.exceptions import SnapshotError
 
 POLL: Final = 0.2  # seconds between calls of `meanwhile`

@@ -10,7 +10,7 @@ import psycopg
 from django.db import connections
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.snapshot.connection import fetch_value, snapshot_session
+from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
 from raftlog.exceptions import SnapshotError
 
 

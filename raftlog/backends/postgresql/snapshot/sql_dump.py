@@ -21,9 +21,9 @@ from typing import IO, Any, Final, NamedTuple, cast
 import psycopg
 
 from raftlog.backends.postgresql.apply import check_constraints
-from raftlog.backends.postgresql.schema.computed import SEARCH_EVERY_SCHEMA
-from raftlog.backends.postgresql.schema.materialized_views import populated_views, refilling
-from raftlog.backends.postgresql.schema.setup import SET_CANONICAL
+from raftlog.backends.postgresql.apply.materialized_views import populated_views, refilling
+from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA
+from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
 from raftlog.backends.postgresql.snapshot import privileges
 from raftlog.snapshots.file import Progress
 from raftlog.sql.files import load_sql

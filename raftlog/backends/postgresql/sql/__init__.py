@@ -1,1 +1,1 @@
-"""Understands SQL: what a statement is, and whether every host can repeat it. Start with statements.py."""
+"""SQL as text: what a statement is, and how values and rows are written. Start with statements.py."""

@@ -2,7 +2,7 @@
 
 A transaction that has written takes these steps:
 
-1. It runs its deferred constraints, inserts a marker (primary/gate.py), and is prepared on the primary's server.
+1. It runs its deferred constraints, inserts a marker (gate/gate.py), and is prepared on the primary's server.
 2. Its write set is proposed.
 3. The primary's node runs COMMIT PREPARED when it applies that entry.
 
@@ -37,8 +37,8 @@ from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.capture.stack import EMPTY
 from raftlog.backends.postgresql.capture.triggers import NOT_CAPTURING
-from raftlog.backends.postgresql.primary import gate
-from raftlog.backends.postgresql.primary.prepared import finish_prepared
+from raftlog.backends.postgresql.gate import gate
+from raftlog.backends.postgresql.gate.prepared import finish_prepared
 from raftlog.backends.postgresql.sql.statements import describe
 from raftlog.backends.postgresql.transaction import interruption, stored_code
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction

@@ -9,7 +9,7 @@ from typing import Final
 import psycopg
 
 from raftlog.apply.transactions.write_set import CallGroup
-from raftlog.backends.postgresql.capture import settings
+from raftlog.backends.postgresql.catalog import settings
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.sessions.router import Begun, Router
 from raftlog.backends.postgresql.sql.session_effects import LISTED, NO_EFFECTS, Effect, SessionEffects, combine

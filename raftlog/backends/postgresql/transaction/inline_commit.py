@@ -6,7 +6,7 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
-from raftlog.backends.postgresql.schema.setup import ADVISORY_KEY
+from raftlog.backends.postgresql.own_objects.setup import ADVISORY_KEY
 from raftlog.backends.postgresql.transaction.commit import COMMIT, Commit
 from raftlog.backends.postgresql.transaction.write_set import FinalState
 

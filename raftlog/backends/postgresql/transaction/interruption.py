@@ -17,8 +17,8 @@ from psycopg.pq import ExecStatus, TransactionStatus
 
 from raftlog.apply.transactions.write_set import Abort, WriteSet, encode_write_set
 from raftlog.backends.postgresql import psycopg_internals
-from raftlog.backends.postgresql.primary import gate
-from raftlog.backends.postgresql.primary.prepared import finish_prepared
+from raftlog.backends.postgresql.gate import gate
+from raftlog.backends.postgresql.gate.prepared import finish_prepared
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions import RaftlogError

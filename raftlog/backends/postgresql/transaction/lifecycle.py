@@ -21,13 +21,14 @@ from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.postgresql.apply.applier import BEGIN_APPLY, TransactionApplier
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
-from raftlog.backends.postgresql.primary import failover, gate
+from raftlog.backends.postgresql.gate import gate
 from raftlog.backends.postgresql.primary.node_death import NodeWatch
-from raftlog.backends.postgresql.replication import replication_for
+from raftlog.backends.postgresql.sessions import failover
 from raftlog.backends.postgresql.sessions.router import STATE_LOST, Begun
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.transaction.commit import Commit, SendWithEnding, explain_failure
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
+from raftlog.backends.postgresql.transaction.replication import replication_for
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.in_command import refuse_end_of_transaction

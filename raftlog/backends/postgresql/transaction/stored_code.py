@@ -23,10 +23,10 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.apply.transactions.write_set import Statement, StatementResult
-from raftlog.backends.postgresql.schema import catalog_changes, definitions
-from raftlog.backends.postgresql.schema.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
+from raftlog.backends.postgresql.catalog import catalog_changes, definitions
+from raftlog.backends.postgresql.catalog.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
+from raftlog.backends.postgresql.sessions.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.transaction.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql

@@ -19,7 +19,7 @@ from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 _UNIQUE_ERRORS: Final = frozenset(

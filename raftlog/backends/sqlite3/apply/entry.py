@@ -40,16 +40,16 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
 from raftlog.backends.sqlite3.apply.certify import check_keys_in_order, check_unchanged_since
-from raftlog.backends.sqlite3.apply.counters import LAST_KEY, counter_of, first_free_key, read_counters, set_counter
 from raftlog.backends.sqlite3.apply.entry_changes import EntryChanges
 from raftlog.backends.sqlite3.apply.project_triggers import ProjectTriggers
-from raftlog.backends.sqlite3.apply.references import References, related_tables
 from raftlog.backends.sqlite3.apply.statistics import write_statistics
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS, Versions
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
+from raftlog.backends.sqlite3.tables.counters import LAST_KEY, counter_of, first_free_key, read_counters, set_counter
+from raftlog.backends.sqlite3.tables.references import References, related_tables
 from raftlog.exceptions import MalformedEntry
 from raftlog.utils.redaction import key_without_secrets
 

@@ -22,10 +22,10 @@ from raftlog.apply.transactions.write_set import (
     Statistics,
     WriteSet,
 )
-from raftlog.backends.sqlite3.apply.counters import counter_of, set_counter
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS, Versions, WrittenValues
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.backends.sqlite3.tables.counters import counter_of, set_counter
 
 _Unversioned = Checksum | Statistics | Fragment | EndOfCall  # these steps change nothing that certification looks at
 

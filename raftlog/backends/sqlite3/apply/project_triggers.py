@@ -11,7 +11,7 @@ from typing import Final
 
 from raftlog.apply.transactions.fragments import Parts
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, WriteSet
-from raftlog.backends.sqlite3.connection.db_config import switch_triggers
+from raftlog.backends.sqlite3.db_config import switch_triggers
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.schema.virtual_tables import TriggerCopies, TriggerCopy
 

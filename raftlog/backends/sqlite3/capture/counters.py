@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from raftlog.apply.transactions.write_set import SequenceSet
-from raftlog.backends.sqlite3.apply.counters import CounterRow, read_counters
 from raftlog.backends.sqlite3.capture.sink import RowSink
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
-from raftlog.backends.sqlite3.sql.authorizer import Authorizer
+from raftlog.backends.sqlite3.connection.authorizer import Authorizer
+from raftlog.backends.sqlite3.db_config import has_open_transaction
+from raftlog.backends.sqlite3.tables.counters import CounterRow, read_counters
 from raftlog.exceptions.database import NotReplicable
 
 

@@ -17,9 +17,9 @@ import msgspec
 
 from raftlog.apply.transactions.table_schema import ForeignKey, quoted
 from raftlog.apply.transactions.write_set import DELETE, Replay, Selection
-from raftlog.backends.sqlite3.apply.references import Reference
 from raftlog.backends.sqlite3.schema.columns import affinity
 from raftlog.backends.sqlite3.schema.table_schema import Schema
+from raftlog.backends.sqlite3.tables.references import Reference
 
 FETCH_ROWS: Final = 100  # at a time
 

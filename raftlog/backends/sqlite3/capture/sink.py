@@ -9,9 +9,9 @@ from typing import Any
 from django.db.utils import OperationalError
 
 from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, Value
-from raftlog.backends.sqlite3.apply.references import Reference
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
+from raftlog.backends.sqlite3.tables.references import Reference
 from raftlog.exceptions.database import NotReplicable
 
 # Position in a change's values -> a number -> the stored value that SQLite may have converted to that number.

@@ -23,11 +23,11 @@ from django.db.utils import IntegrityError
 from raftlog.apply.transactions.row_ids import Key
 from raftlog.apply.transactions.table_schema import UnsupportedTable, quoted
 from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, is_same, row_hash
-from raftlog.backends.sqlite3.apply.references import References
 from raftlog.backends.sqlite3.capture.converted import preserving_triggers
 from raftlog.backends.sqlite3.capture.replaced import in_parts, replacing_triggers
 from raftlog.backends.sqlite3.capture.sink import RowSink, changed_rows
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.backends.sqlite3.tables.references import References
 
 # Prefixes of the triggers' names.
 _ON_INSERT: Final = "raftlog_i"

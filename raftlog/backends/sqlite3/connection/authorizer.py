@@ -13,7 +13,7 @@ from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 from raftlog.backends.sqlite3.connection.callbacks import Callbacks
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off, why_no_virtual_tables
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, why_no_virtual_tables
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.schema.virtual_tables import NO_VIRTUAL_TABLES, VirtualTables
 from raftlog.backends.sqlite3.sql import pragmas

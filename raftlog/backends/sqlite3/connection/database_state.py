@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from raftlog.backends.sqlite3.sql.authorizer import Authorizer
+from raftlog.backends.sqlite3.connection.authorizer import Authorizer
 
 
 class DatabaseState:

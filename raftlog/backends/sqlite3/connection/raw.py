@@ -18,10 +18,10 @@ from typing import Any, Final, Literal, Protocol
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.backends.derived import guarded_cursor
+from raftlog.backends.sqlite3.connection.authorizer import Authorizer
 from raftlog.backends.sqlite3.connection.callbacks import Callbacks
-from raftlog.backends.sqlite3.connection.db_config import guard_shadow_tables
+from raftlog.backends.sqlite3.db_config import guard_shadow_tables
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
-from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.backends.sqlite3.sql.statements import Parameters
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.exceptions.database import NotReplicable

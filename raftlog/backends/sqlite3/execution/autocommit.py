@@ -15,7 +15,7 @@ from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions import fragments
 from raftlog.backends.sqlite3.sql.statements import Parameters
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client import effects
 from raftlog.client.retry import retry

@@ -20,12 +20,12 @@ from typing import Any, Final, NamedTuple, cast
 from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import FAST_PATH, FORMAT, Inserts, Value, WriteSet, encode_write_set
-from raftlog.backends.sqlite3.apply.references import has_row
-from raftlog.backends.sqlite3.autocommit import has_large_values
+from raftlog.backends.sqlite3.execution.autocommit import has_large_values
 from raftlog.backends.sqlite3.schema.columns import affinity, is_integer
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 from raftlog.backends.sqlite3.sql.statements import Parameters
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.tables.references import has_row
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.client.actor import current_actor
 
 # The CHECK constraints of Django's own fields. They can reject a row, but cannot raise any other error.

@@ -17,10 +17,10 @@ from typing import Final
 from raftlog.apply.transactions.table_schema import is_replicated, quoted
 from raftlog.apply.transactions.write_set import Statistics
 from raftlog.backends.sqlite3.apply.statistics import TableStatistics, read_statistics
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.write_lock import locked
 from raftlog.conf import load_settings

@@ -19,18 +19,18 @@ from msgspec.structs import replace
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, ForeignKey, UnsupportedTable
 from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, Statement
-from raftlog.backends.sqlite3.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.capture.counters import capturing_counters
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
+from raftlog.backends.sqlite3.capture.replayable import as_replay
 from raftlog.backends.sqlite3.capture.sink import RowLimitReached
 from raftlog.backends.sqlite3.capture.virtual_tables import as_stored, virtual_write
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
+from raftlog.backends.sqlite3.db_config import has_open_transaction
+from raftlog.backends.sqlite3.execution.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
-from raftlog.backends.sqlite3.sql.replayable import as_replay
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql import large_statements

@@ -14,10 +14,10 @@ from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.certify import check_unchanged_since
 from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.capture.triggers import Capture
+from raftlog.backends.sqlite3.connection.authorizer import Authorizer
 from raftlog.backends.sqlite3.optimistic.additions import Additions, parse_addition
 from raftlog.backends.sqlite3.optimistic.keys import TransactionKeys
 from raftlog.backends.sqlite3.optimistic.read_set import ReadSet
-from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.client.waits import count_conflict
 

@@ -14,7 +14,7 @@ from raftlog.apply.transactions.step_builder import StepBuilder
 from raftlog.apply.transactions.write_set import Inserts, KeyOrigin
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.certify import check_keys_in_order
-from raftlog.backends.sqlite3.apply.counters import LAST_KEY, counter_of, first_free_key
+from raftlog.backends.sqlite3.tables.counters import LAST_KEY, counter_of, first_free_key
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.raft.coordinator.messages import KeyRequest
 

@@ -10,13 +10,13 @@ from raftlog.apply.transactions.step_builder import columns_to_set
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
-from raftlog.backends.sqlite3.apply.counters import set_counter
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.savepoints import Savepoint
 from raftlog.backends.sqlite3.capture.sink import changed_rows
-from raftlog.backends.sqlite3.connection.db_config import switch_triggers
+from raftlog.backends.sqlite3.db_config import switch_triggers
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.schema.virtual_tables import TriggerCopies
+from raftlog.backends.sqlite3.tables.counters import set_counter
 from raftlog.exceptions.database import UniqueConflict
 
 

@@ -1,1 +1,1 @@
-"""Reads the schema of a database, and finds what a schema change has altered. Start with table_schema.py."""
+"""Reads the schema of a database. Start with table_schema.py."""

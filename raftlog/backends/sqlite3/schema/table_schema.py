@@ -26,7 +26,7 @@ from raftlog.apply.transactions.table_schema import (
     is_replicated,
     quoted,
 )
-from raftlog.backends.sqlite3.connection.db_config import can_switch_triggers_off
+from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.schema.columns import ORDINARY, affinity, is_numeric, key_columns, read_columns
 from raftlog.backends.sqlite3.schema.virtual_tables import TRIGGERS, VirtualTables, read_virtual_tables
 

@@ -17,9 +17,9 @@ from raftlog.apply.transactions.table_schema import Definition, is_replicated, q
 from raftlog.apply.transactions.write_set import Altered, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
+from raftlog.backends.sqlite3.capture.replayable import copies_only
 from raftlog.backends.sqlite3.capture.triggers import Capture
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
-from raftlog.backends.sqlite3.sql.replayable import copies_only
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
 
 

@@ -10,7 +10,7 @@ from django.db import Error
 
 from raftlog.apply.port import GroupPort
 from raftlog.apply.transactions.write_set import CallGroup, EndOfCall
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.sql.statements import StatementKind
 
 

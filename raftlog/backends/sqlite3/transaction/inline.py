@@ -9,8 +9,8 @@ from __future__ import annotations
 from raftlog.apply.transactions.results import APPLIED, ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.locks.cluster_lock import NoClusterLock
-from raftlog.backends.sqlite3.schema.altering import Classification
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.altering import Classification
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.client import freshness
 from raftlog.client.freshness import Freshness, ReadTables
 

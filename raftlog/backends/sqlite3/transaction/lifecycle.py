@@ -28,6 +28,7 @@ from raftlog.apply.transactions.write_set import HAS_REPLAYS, HAS_STATEMENTS, Ca
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.savepoints import Savepoints
 from raftlog.backends.sqlite3.capture.triggers import Capture
+from raftlog.backends.sqlite3.connection.authorizer import Authorizer
 from raftlog.backends.sqlite3.connection.database_state import DatabaseState
 from raftlog.backends.sqlite3.connection.file import DatabaseFile
 from raftlog.backends.sqlite3.connection.raw import Connection
@@ -36,11 +37,10 @@ from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 from raftlog.backends.sqlite3.optimistic.dependencies import Dependencies
 from raftlog.backends.sqlite3.optimistic.hold_watch import HoldWatch
 from raftlog.backends.sqlite3.optimistic.pause import Pausing
-from raftlog.backends.sqlite3.schema.altering import AlteredTables, Classification
 from raftlog.backends.sqlite3.schema.modules import require_modules
-from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
-from raftlog.backends.sqlite3.sqlite_transaction import SQLiteTransaction
+from raftlog.backends.sqlite3.transaction.altering import AlteredTables, Classification
+from raftlog.backends.sqlite3.transaction.sqlite_transaction import SQLiteTransaction
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects, freshness
 from raftlog.client.node_log import NodeLog

@@ -1,4 +1,4 @@
-"""SQLite's own transaction, on which the application's (transaction.py) runs.
+"""SQLite's own transaction, on which the application's (lifecycle.py) runs.
 
 One transaction of the application can span several of SQLite's. Its first write replaces the read transaction with a
 write transaction on the latest state, and a pause rolls that back, to begin another when it resumes. The last write
@@ -20,10 +20,10 @@ from raftlog.apply.transactions.write_set import FOREIGN_KEYS_OFF, FORMAT, SOLE_
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.capture.savepoints import Savepoints
 from raftlog.backends.sqlite3.capture.triggers import Capture
+from raftlog.backends.sqlite3.connection.authorizer import Authorizer
 from raftlog.backends.sqlite3.connection.database_state import DatabaseState
-from raftlog.backends.sqlite3.connection.db_config import has_open_transaction
+from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.optimistic.dependencies import Dependencies
-from raftlog.backends.sqlite3.sql.authorizer import Authorizer
 from raftlog.client.rejections import retry_error
 from raftlog.exceptions.database import NotReplicable
 

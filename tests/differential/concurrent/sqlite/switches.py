@@ -9,7 +9,7 @@ from typing import Final
 from raftlog.backends.sqlite3 import base
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.optimistic.dependencies import Dependencies
-from raftlog.backends.sqlite3.transaction import Transaction
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.client import freshness
 from tests.simulation.mutation import patched
 

@@ -1,0 +1,1 @@
+"""Connects to a PostgreSQL server: the parameters, and the kinds of connection that raftlog opens for itself."""

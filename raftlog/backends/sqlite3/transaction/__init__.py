@@ -1,0 +1,1 @@
+"""A transaction, from its BEGIN to its entry in the log. Start with lifecycle.py."""
