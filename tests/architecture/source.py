@@ -25,6 +25,20 @@ def imports(path: Path) -> list[ast.Import | ast.ImportFrom]:
     return [node for node in found if isinstance(node, ast.Import | ast.ImportFrom)]
 
 
+def imported_names(path: Path) -> set[str]:
+    """Return the absolute names of the modules that a file imports, and of what it imports from them."""
+    names: set[str] = set()
+    for node in imports(path):
+        if isinstance(node, ast.Import):
+            names.update(alias.name for alias in node.names)
+            continue
+        package = path.parents[node.level - 1].relative_to(ROOT).parts if node.level else ()
+        module = ".".join([*package, node.module] if node.module else package)
+        names.add(module)
+        names.update(f"{module}.{alias.name}" for alias in node.names)
+    return names
+
+
 @cache
 def calls(path: Path) -> list[ast.Call]:
     return [node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Call)]

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import raftlog
-from tests.architecture.source import PACKAGE, ROOT, imports
+from tests.architecture.source import PACKAGE, ROOT, imported_names, imports
 
 # The layers, from top to bottom. A module imports only from its own layer and from those below.
 LAYERS: list[set[str]] = [
@@ -73,17 +73,6 @@ def layer_of(name: str) -> str:
     """`name` is that of a module or of something in it, without "raftlog."."""
     first, second, *_ = [*name.split("."), ""]
     return f"{first}.{second}" if f"{first}.{second}" in ABOVE else first
-
-
-def imported_names(path: Path) -> set[str]:
-    names: set[str] = set()
-    for node in imports(path):
-        if isinstance(node, ast.Import):
-            names.update(alias.name for alias in node.names)
-        elif node.level == 0 and node.module:
-            names.add(node.module)
-            names.update(f"{node.module}.{alias.name}" for alias in node.names)
-    return names
 
 
 def violations(part: str, names: set[str]) -> list[str]:
