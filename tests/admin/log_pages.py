@@ -17,7 +17,7 @@ from raftlog.commands.failures import encode_failure
 from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED
-from tests.management.raft.test_log import SESSION, START
+from tests.management.raft.log_output import SESSION, START
 
 URL = "/admin/raftlog/cluster/log/"
 COLUMNS = {

@@ -14,7 +14,7 @@ from raftlog.apply.transactions.write_set import Addition, Deletes, EndOfCall, I
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, SCHEMA, proposal_key
 from raftlog.raft.server.ports import APPLIED
 from tests.admin.log_pages import ACCOUNT, DJANGO_SESSION, NOTE, URL, USER, call, entry, record, text_of
-from tests.management.raft.test_log import SESSION
+from tests.management.raft.log_output import SESSION
 
 ADA, BOB = Actor("7", "request-1"), Actor("8", "request-2")
 TOKEN = uuid.UUID(int=0x4142 << 100)

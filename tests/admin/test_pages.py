@@ -20,7 +20,7 @@ from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run, client_payload
 from raftlog.templatetags.raftlog_cluster import size_or_dash, with_code
 from tests.apply.log import group_of
-from tests.management.raft.test_log import SESSION, START
+from tests.management.raft.log_output import SESSION, START
 
 MIB = 1 << 20
 

@@ -13,7 +13,7 @@ from raftlog.apply.transactions.write_set import Deletes, Inserts, Statement, Up
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import FAILED
 from tests.admin.log_pages import ACCOUNT, KEY, RAW, RELATION, call, entry
-from tests.management.raft.test_log import SESSION
+from tests.management.raft.log_output import SESSION
 
 STEPS = [
     Inserts(ACCOUNT, [[1, "an-insert"]]),

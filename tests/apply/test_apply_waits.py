@@ -4,13 +4,14 @@ import sqlite3
 import threading
 
 import pytest
-from django.db import OperationalError, connection, connections
+from django.db import connection, connections
 
 from raftlog.apply import batch as run_module
 from raftlog.apply import state_machine as apply_module
 from raftlog.backends.sqlite3 import base
 from raftlog.exceptions import ApplyStopped
 from raftlog.raft.server.ports import APPLIED
+from tests.apply.faults import unavailable
 from tests.apply.log import apply_all, dump, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
@@ -29,12 +30,6 @@ class Failing:
                 self.real(*args, **kwargs)
             raise self.error
         return self.real(*args, **kwargs)
-
-
-def unavailable(text="disk I/O error"):
-    error = OperationalError(text)
-    error.__cause__ = connection.Database.OperationalError(text)
-    return error
 
 
 @pytest.fixture(autouse=True)

@@ -23,8 +23,8 @@ from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.table_marks import ANY_ROWS
 from raftlog.utils import clock
 from tests.backends import postgresql
+from tests.client.notes import Note, add_note
 from tests.client.one_node import one_node, sqlite_settings
-from tests.client.test_reads import Note, add_note
 
 NO_LEADER = (0, "no leader confirmed its leadership in time")
 

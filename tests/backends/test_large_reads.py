@@ -8,7 +8,7 @@ from django.db import transaction
 from raftlog.backends.sqlite3.optimistic import read_set
 from raftlog.backends.sqlite3.optimistic.read_set import Reads
 from raftlog.exceptions.database import TransactionConflict
-from tests.backends.test_locked_rows import Room, make_hosts
+from tests.backends.rooms import Room, make_hosts
 
 __all__ = ["make_hosts"]  # the fixture
 BY_KEY = 'SELECT "room"."name" FROM "room" WHERE "room"."id" = %s'

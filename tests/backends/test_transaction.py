@@ -6,39 +6,10 @@ import pytest
 from django.db import DatabaseError, models, transaction
 
 from raftlog.apply.transactions.results import ApplyStatus
-from tests.backends.cluster import Cluster
-from tests.backends.conftest import SCHEMA
+from tests.backends.things import Thing, cluster, things
 from tests.seeds import seeds
 
-
-class Thing(models.Model):
-    id = models.BigAutoField(primary_key=True)
-    name = models.CharField(max_length=50, unique=True, null=True)  # noqa: DJ001 (several NULLs in a unique column)
-    rank = models.IntegerField(default=0)
-
-    class Meta:
-        app_label = "tests_backends"
-        db_table = "thing"
-
-    def __str__(self):
-        return f"thing {self.pk}"
-
-
-@pytest.fixture
-def cluster(tmp_path, django_db_blocker):
-    with django_db_blocker.unblock():
-        made = Cluster(tmp_path, 3)
-        with made.hosts[0].connection.schema_editor() as editor:
-            editor.create_model(Thing)
-        with made.hosts[0].connection.cursor() as cursor:
-            cursor.executescript(SCHEMA)
-        made.assert_equal()
-        yield made
-        made.close()
-
-
-def things(host):
-    return Thing.objects.using(host.name)
+__all__ = ["cluster"]  # the fixture
 
 
 def test_auto_increment_keys_follow_each_other_even_on_hosts_that_are_behind(cluster):

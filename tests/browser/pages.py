@@ -7,6 +7,8 @@ import re
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from tests import services
 from tests.hosts import HostCluster
 
@@ -70,3 +72,18 @@ class Tab:
         self.page.screenshot(path=str(directory / f"{name}.png"), full_page=full_page)
         if os.environ.get("RAFTLOG_SCREENSHOTS"):
             self.page.screenshot(path=str(IMAGES / f"{name}.png"), full_page=full_page)
+
+
+PAGES = ["cluster", "members", "activity", "log", "elections", "sessions", "consistency"]
+TOO_WIDE = "[...document.querySelectorAll('html, .rl-scroll')].filter((e) => e.scrollWidth > e.clientWidth).length"
+
+
+@pytest.fixture(scope="module")
+def browser():
+    path = services.chromium()
+    from playwright.sync_api import sync_playwright
+
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=path, args=["--no-sandbox", "--disable-gpu"])
+        yield browser
+        browser.close()

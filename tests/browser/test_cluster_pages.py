@@ -12,26 +12,13 @@ import pytest
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
 
-from tests import services
-from tests.browser.pages import Tab, running_site
+from tests.browser.pages import PAGES, TOO_WIDE, Tab, browser, running_site
 from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
 
+__all__ = ["browser"]  # the fixture
+
 pytestmark = pytest.mark.long("browser")
-
-PAGES = ["cluster", "members", "activity", "log", "elections", "sessions", "consistency"]
-TOO_WIDE = "[...document.querySelectorAll('html, .rl-scroll')].filter((e) => e.scrollWidth > e.clientWidth).length"
-
-
-@pytest.fixture(scope="module")
-def browser():
-    path = services.chromium()
-    from playwright.sync_api import sync_playwright
-
-    with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=path, args=["--no-sandbox", "--disable-gpu"])
-        yield browser
-        browser.close()
 
 
 @pytest.fixture(scope="module")

@@ -9,33 +9,12 @@ import pytest
 
 from raftlog.testing.processes import free_ports
 from raftlog.utils import clock
-from tests import services
-from tests.browser.pages import Tab, running_site
-from tests.browser.test_cluster_pages import browser  # noqa: F401  (a fixture)
+from tests.browser.pages import Tab, browser, running_site
+from tests.browser.redis_server import Redis
+
+__all__ = ["browser"]  # the fixture
 
 pytestmark = pytest.mark.processes
-
-
-class Redis:
-    """A server of the test's own, which it may stop."""
-
-    def __init__(self, directory):
-        services.program("redis-server")
-        (self.port,) = free_ports(1)
-        self._directory = directory
-        self._process = None
-
-    def start(self):
-        self._process = subprocess.Popen(
-            ["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", "--save", "", "--dir", self._directory],
-            stdout=subprocess.DEVNULL,
-        )
-
-    def stop(self):
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-            self._process = None
 
 
 @pytest.fixture(scope="module")
@@ -74,7 +53,7 @@ def apps(site):
         process.wait()
 
 
-def open_tab(browser, address):  # noqa: F811
+def open_tab(browser, address):
     deadline = clock.monotonic() + 60
     while True:
         try:
@@ -86,7 +65,7 @@ def open_tab(browser, address):  # noqa: F811
     return Tab(browser.new_context(viewport={"width": 1200, "height": 900}).new_page(), address)
 
 
-def test_pages_of_two_app_processes_are_live_while_redis_is_there(browser, site, apps, redis):  # noqa: F811
+def test_pages_of_two_app_processes_are_live_while_redis_is_there(browser, site, apps, redis):
     tabs = [open_tab(browser, address) for address in apps]
     for tab in tabs:
         tab.open("cluster")

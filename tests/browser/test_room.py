@@ -9,10 +9,11 @@ import pytest
 
 from demo_site.room.story import SETUP
 from raftlog.utils import clock
-from tests.browser.pages import IMAGES
+from tests.browser.pages import IMAGES, TOO_WIDE, browser
 from tests.browser.policy import violations_of
 from tests.browser.room_page import Demo, RoomPage
-from tests.browser.test_cluster_pages import TOO_WIDE, browser  # noqa: F401  (a fixture)
+
+__all__ = ["browser"]  # the fixture
 
 pytestmark = [pytest.mark.long("browser"), pytest.mark.timeout(600)]
 
@@ -25,7 +26,7 @@ def demo(tmp_path_factory):
 
 
 @pytest.fixture
-def room(browser, demo):  # noqa: F811
+def room(browser, demo):
     room = RoomPage(browser, demo.address()).open()
     room.leave()
     yield room

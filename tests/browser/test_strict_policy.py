@@ -2,9 +2,10 @@
 
 import pytest
 
-from tests.browser.pages import Tab, running_site
+from tests.browser.pages import PAGES, Tab, browser, running_site
 from tests.browser.policy import POLICY, violations_of
-from tests.browser.test_cluster_pages import PAGES, browser  # noqa: F401  (a fixture)
+
+__all__ = ["browser"]  # the fixture
 
 pytestmark = pytest.mark.long("browser")
 
@@ -20,7 +21,7 @@ def site(tmp_path_factory):
 
 
 @pytest.fixture
-def open_tab(browser, site):  # noqa: F811
+def open_tab(browser, site):
     """A tab, and the list of what its pages did against the policy."""
     contexts = []
 

@@ -8,7 +8,7 @@ import math
 
 import pytest
 from asgiref.sync import iscoroutinefunction
-from django.db import connections, models, transaction
+from django.db import connections, transaction
 from django.http import HttpResponse
 from django.test import RequestFactory, TestCase
 from django.views import View
@@ -22,31 +22,8 @@ from raftlog.raft.server.lease_page import Lease
 from raftlog.utils import clock
 from tests.apply.conftest import default_database
 from tests.backends import postgresql
+from tests.client.notes import HOOKS, Note, add_note
 from tests.client.one_node import one_node
-
-
-class Note(models.Model):
-    text = models.CharField(max_length=20)
-
-    class Meta:
-        app_label = "tests_backends"
-        db_table = "note"
-
-    def __str__(self):
-        return self.text
-
-
-# The next add_note registers these functions to run after its commit.
-HOOKS = []
-
-
-@command
-def add_note(*, text: str) -> int:
-    while HOOKS:
-        transaction.on_commit(HOOKS.pop())
-    if text == "bad":
-        raise ValueError(text)
-    return Note.objects.create(text=text).pk
 
 
 @command

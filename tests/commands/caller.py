@@ -3,7 +3,8 @@
 import queue
 import uuid
 
-from raftlog.raft.consensus.entries import KEY
+from raftlog.apply.transactions.write_set import decode_write_set
+from raftlog.raft.consensus.entries import HEADER_BYTES, KEY, WRITE_SET_KINDS
 from raftlog.raft.server.ports import APPLIED
 from tests.apply.log import LogWriter, value_or_failure
 
@@ -28,3 +29,9 @@ class Caller(LogWriter):
         """Like outcomes(), but return each call's value, or the name of its exception's class."""
         ends = [(outcome.status, value_or_failure(outcome)) for outcome in self.outcomes(*payloads)]
         return [end if status == APPLIED else end[1].rpartition(".")[2] for status, end in ends]
+
+
+def group_sizes(node):
+    """Return the number of calls in each entry of the worker."""
+    bodies = [entry[HEADER_BYTES:] for entry in node.worker.entries if entry[0] in WRITE_SET_KINDS]
+    return [len(write_set.group.calls) for write_set in map(decode_write_set, bodies) if write_set.group]

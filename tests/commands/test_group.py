@@ -6,24 +6,17 @@ from math import inf
 import pytest
 from django.db import close_old_connections, connection, connections, transaction
 
-from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.commands import failures, group
 from raftlog.exceptions.database import NotReplicable
-from raftlog.raft.consensus.entries import HEADER_BYTES, KEY, WRITE_SET_KINDS
+from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.calls import Call
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item, Order
-from tests.commands.caller import Caller
+from tests.commands.caller import Caller, group_sizes
 
 
 def names():
     return list(Item.objects.order_by("name").values_list("name", flat=True))
-
-
-def group_sizes(node):
-    """Return the number of calls in each entry of the worker."""
-    bodies = [entry[HEADER_BYTES:] for entry in node.worker.entries if entry[0] in WRITE_SET_KINDS]
-    return [len(write_set.group.calls) for write_set in map(decode_write_set, bodies) if write_set.group]
 
 
 def between_two_items(caller, command, **arguments):

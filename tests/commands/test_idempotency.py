@@ -18,7 +18,7 @@ from tests.apply.log import batch
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 from tests.commands.caller import Caller
-from tests.commands.test_propose import is_command, stock
+from tests.commands.warehouse_state import is_command, stock
 
 KEY = IdempotencyName("", "k")
 

@@ -17,7 +17,7 @@ from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeU
 from raftlog.models import IdempotencyKey
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
-from tests.backends.test_transaction import Thing, things
+from tests.backends.things import Thing, things
 
 
 class Hosts:

@@ -9,7 +9,7 @@ from raftlog.apply.transactions.write_set import FORMAT, WriteSet
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
 from raftlog.commands import codec
 from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
-from tests.client.test_session import node  # noqa: F401  (a fixture)
+from tests.client.silent_node import node  # noqa: F401  (a fixture)
 
 EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], read_tables=[], read_rows=[])
 

@@ -27,15 +27,8 @@ from raftlog.exceptions import (
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
+from tests.commands.warehouse_state import is_command, stock
 from tests.waiting import wait_until
-
-
-def is_command(payloads):
-    return payloads[0][0] == COMMAND
-
-
-def stock():
-    return Item.objects.get(name="nail").stock
 
 
 def test_a_proposal_returns_the_result_and_the_next_read_sees_it(node):

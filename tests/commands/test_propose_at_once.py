@@ -11,7 +11,7 @@ from raftlog.exceptions import OutcomeUnknown
 from raftlog.raft.consensus.entries import client_header
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
-from tests.commands.test_propose import is_command
+from tests.commands.warehouse_state import is_command
 
 
 def test_threads_share_a_session(nails):

@@ -14,8 +14,8 @@ from raftlog import signals
 from raftlog.apply.metadata.changes import MAX_ROWS
 from raftlog.feed import follow
 from tests.feed import models as feed_models
+from tests.feed.commands import ARTICLE, publish
 from tests.feed.models import Article, Page
-from tests.feed.test_changes import ARTICLE, publish
 from tests.recipes import recipe
 
 PAGE = "docs/howto/changes.md"

@@ -13,15 +13,8 @@ from raftlog.commands import group
 from raftlog.commands.decorator import command
 from raftlog.exceptions import ChangeFeedOff, InsideTransaction
 from tests.commands.caller import Caller
+from tests.feed.commands import ARTICLE, publish
 from tests.feed.models import Article, Page, Vote
-
-
-@command
-def publish(*, title: str, views: int = 0) -> int:
-    article, _ = Article.objects.get_or_create(title=title)
-    article.views = views
-    article.save()
-    return article.pk
 
 
 @command
@@ -37,9 +30,6 @@ def changes_after(since, **options):
 
 def rows(since, **options):
     return [row for change in changes_after(since, **options) for row in change.rows]
-
-
-ARTICLE = "tests_feed_article"
 
 
 def test_a_transaction_is_one_change_with_keys_and_changed_columns(any_node):

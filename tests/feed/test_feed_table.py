@@ -13,10 +13,10 @@ from raftlog.apply.metadata.applied import read_applied
 from raftlog.feed import changes as reading
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.snapshots import make as snapshots
+from tests.apply.faults import unavailable
 from tests.apply.log import CLUSTER, batch
-from tests.apply.test_apply_waits import unavailable
 from tests.feed.models import Article
-from tests.snapshots.test_make import describe
+from tests.snapshots.log_base import describe
 
 
 def changes_after(since, **options):

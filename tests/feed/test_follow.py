@@ -15,8 +15,8 @@ from raftlog.apply.metadata.applied import read_applied
 from raftlog.feed import changes as reading
 from raftlog.feed import follow as following
 from raftlog.utils import clock
+from tests.feed.commands import publish
 from tests.feed.models import Article, Page
-from tests.feed.test_changes import publish
 from tests.waiting import wait_until
 
 

@@ -1,6 +1,5 @@
 """`manage.py raft`: the subcommands are found, teach with --help, and end with exit codes that scripts can use."""
 
-import io
 import json
 import os
 import socket
@@ -10,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from django.core.management import CommandError, call_command
+from django.core.management import CommandError
 from django.core.management.base import SystemCheckError
 from django.db import DatabaseError, OperationalError
 from django.test import override_settings
@@ -29,19 +28,9 @@ from raftlog.management.commands.raft import Command, find_subcommands, help_of
 from raftlog.management.raft import add, check, run, status
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.log.data_directory import damaged, read_last_end
+from tests.management.running import MEMBERS, raft
 
 ROOT = Path(__file__).parents[2]
-MEMBERS = {"a": "ws://127.0.0.1:1001", "b": "ws://127.0.0.1:1002", "c": "ws://127.0.0.1:1003"}
-
-
-def raft(*arguments):
-    """(exit code, what was printed)"""
-    output = io.StringIO()
-    try:
-        call_command("raft", *arguments, stdout=output)
-    except SystemExit as exit_:
-        return exit_.code, output.getvalue()
-    return 0, output.getvalue()
 
 
 @pytest.mark.parametrize("name", find_subcommands())

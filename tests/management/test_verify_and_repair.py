@@ -19,7 +19,7 @@ from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.data_directory import parse_segment_name
 from raftlog.raft.log.filesystem import SECTOR_BYTES
-from tests.management.test_raft import MEMBERS, raft
+from tests.management.running import MEMBERS, raft
 from tests.raft.log.helpers import batch, opened
 
 

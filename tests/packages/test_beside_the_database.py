@@ -11,8 +11,8 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from tests import services
 from tests.hosts import HostCluster
-from tests.processes.test_files import Shell, same_media
-from tests.processes.test_orm_postgresql import node_databases
+from tests.processes.media import Shell, same_media
+from tests.processes.postgresql_databases import node_databases
 
 pytestmark = pytest.mark.long("scenarios")
 

@@ -24,7 +24,10 @@ def cluster(request, tmp_path_factory):
         if request.param == "sqlite":
             made = HostCluster(3, directory, settings_module=SETTINGS)
         else:
-            from tests.processes.test_orm_postgresql import cluster_of, node_databases  # it needs psycopg
+            from tests.processes.postgresql_databases import (
+                cluster_of,  # it needs psycopg
+                node_databases,  # it needs psycopg
+            )
 
             made = cluster_of(stack.enter_context(node_databases()), directory, SETTINGS)
         stack.enter_context(made).begin()

@@ -6,8 +6,8 @@ from operator import itemgetter
 
 import pytest
 
+from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
 from tests.processes.recipes import confirmed, follow
-from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
 

@@ -13,7 +13,7 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
 from tests.hosts import HostCluster
-from tests.processes.test_orm import contents
+from tests.processes.orm_site import contents
 
 pytestmark = pytest.mark.processes
 

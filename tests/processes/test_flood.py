@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.hosts import TIMEOUT, HostCluster
-from tests.processes.test_public_port import MIB, peak_bytes, request
+from tests.processes.http_requests import MIB, peak_bytes, request
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]

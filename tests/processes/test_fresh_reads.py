@@ -5,8 +5,8 @@ import select
 import pytest
 
 from tests.processes.gate import OPEN, WAITS
+from tests.processes.rejecting_site import running, site
 from tests.processes.shelf.holder import Application
-from tests.processes.test_rejected_entries import running, site
 from tests.waiting import wait_until
 
 __all__ = ["running", "site"]

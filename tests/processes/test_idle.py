@@ -13,9 +13,9 @@ from websockets.sync.client import connect
 
 from raftlog.node.live import LIVE_PATH
 from raftlog.raft.transport.client import NodeClient
-from tests.browser.test_live_over_redis import Redis
+from tests.browser.redis_server import Redis
 from tests.hosts import TIMEOUT, HostCluster
-from tests.processes.test_orm_postgresql import cluster_of, node_databases
+from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("versions"), pytest.mark.timeout(900)]

@@ -2,8 +2,6 @@
 
 import json
 import re
-import urllib.error
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -13,20 +11,13 @@ from websockets.sync.client import connect
 
 from raftlog.raft.transport.handshake import PEER_PATH
 from tests.hosts import HostCluster
+from tests.processes.http_requests import get
 
 pytestmark = pytest.mark.processes
 
 ROOT = Path(__file__).parents[2]
 TOKEN = "a token that only the scraper knows"
 NAME = re.compile(r"raftlog_[a-z0-9_]+")
-
-
-def get(address, **headers):
-    try:
-        with urllib.request.urlopen(urllib.request.Request(address, headers=headers), timeout=10) as answer:
-            return answer.status, answer.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
 
 
 @pytest.fixture(scope="module")

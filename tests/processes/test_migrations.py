@@ -14,8 +14,7 @@ import pytest
 from raftlog.raft.coordinator.lock_table import LEASE
 from raftlog.utils import clock
 from tests.hosts import HostCluster
-from tests.processes.test_orm import contents
-from tests.processes.test_write_lock import finish, start_load
+from tests.processes.orm_site import contents, finish, start_load
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes

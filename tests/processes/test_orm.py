@@ -3,42 +3,8 @@
 This is the one cluster of processes in the first tier.
 """
 
-import sqlite3
-
-from raftlog.backends.sqlite3.apply.applier import scan
-from raftlog.backends.sqlite3.schema.table_schema import Schema
 from tests.hosts import HostCluster
-
-WRITES = """
-from django.contrib.auth.models import Group, User
-from django.db import transaction
-from django.db.models import F
-from demo_site.bank.models import Account
-from raftlog.exceptions.database import TransactionConflict
-for name in ("x", "y"):
-    Account.objects.get_or_create(name=name, defaults={{"balance": 1000, "paid_in": 1000}})
-done = 0
-while done < 10:
-    try:
-        with transaction.atomic():
-            source = Account.objects.select_for_update().get(name="x")
-            Account.objects.filter(pk=source.pk).update(balance=F("balance") - 1)
-            Account.objects.filter(name="y").update(balance=F("balance") + 1)
-            User.objects.create_user("{node}-{round}-" + str(done)).groups.add(Group.objects.get_or_create(name="g")[0])
-        done += 1
-    except TransactionConflict:
-        pass
-print("total", sum(Account.objects.values_list("balance", flat=True)), User.objects.count())
-"""
-
-
-def contents(node):
-    raw = sqlite3.connect(f"file:{node.database}?mode=ro", uri=True)
-    try:
-        schema = raw.execute("SELECT type, name, sql FROM sqlite_master ORDER BY 1, 2").fetchall()
-        return schema, scan(raw, Schema(raw)), raw.execute("SELECT * FROM sqlite_sequence ORDER BY 1").fetchall()
-    finally:
-        raw.close()
+from tests.processes.orm_site import WRITES, contents
 
 
 def all_in_sync(statuses, index):

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.hosts import HostCluster
-from tests.processes.test_orm_postgresql import node_databases
+from tests.processes.postgresql_databases import node_databases
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")

@@ -7,9 +7,9 @@ import pytest
 
 from tests import services
 from tests.backends.postgresql import connect
+from tests.processes.orm_site import WRITES
+from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
 from tests.processes.recipes import follow
-from tests.processes.test_orm import WRITES
-from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
 
 pytestmark = pytest.mark.long("versions")
 

@@ -4,8 +4,6 @@ import hashlib
 import os
 import socket
 from contextlib import ExitStack, closing, suppress
-from http.client import HTTPConnection
-from pathlib import Path
 
 import pytest
 from websockets.exceptions import ConnectionClosed
@@ -14,11 +12,11 @@ from websockets.sync.client import connect
 from raftlog.exceptions import RaftlogError
 from raftlog.raft.transport.client import NodeClient
 from tests.hosts import TIMEOUT, HostCluster
+from tests.processes.http_requests import MIB, open_http, peak_bytes, request
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
-MIB = 1 << 20
 MAX_UPLOAD_BYTES = 48 * MIB
 DESCRIPTORS, CONNECTIONS = 336, 16  # the limit on open files, and the connections of each kind that it allows
 
@@ -36,21 +34,6 @@ def node(tmp_path_factory):
         wait_until(lambda: request(cluster["a"], "GET", "/") == (200, b"a page"))
         yield cluster["a"]
         assert "Traceback" not in cluster["a"].output(10_000)
-
-
-def open_http(node):
-    return closing(HTTPConnection(*node.settings.bind, timeout=TIMEOUT))
-
-
-def request(node, *arguments, **options):
-    with open_http(node) as client:
-        client.request(*arguments, **options)
-        response = client.getresponse()
-        return response.status, response.read()
-
-
-def peak_bytes(node):
-    return 1024 * int(Path(f"/proc/{node.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
 
 
 def is_closed(sock):

@@ -5,8 +5,8 @@ import contextlib
 import pytest
 
 from tests.hosts import HostCluster
-from tests.processes.test_files import Shell
-from tests.processes.test_orm_postgresql import cluster_of, node_databases
+from tests.processes.media import Shell
+from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes

@@ -10,8 +10,8 @@ from raftlog.exceptions import RaftlogError
 from raftlog.raft.log.markers import REQUESTS
 from tests.backends.postgresql import connect
 from tests.hosts import HostCluster
-from tests.processes.test_metrics import get
-from tests.processes.test_orm_postgresql import cluster_of, node_databases
+from tests.processes.http_requests import get
+from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes

@@ -13,8 +13,7 @@ import pytest
 
 import raftlog
 from tests import services
-from tests.processes.test_replicated_app import tutorial_followed
-from tests.processes.tutorial import DATABASE_PREFIX, NODES, ROOT, Tutorial
+from tests.processes.tutorial import DATABASE_PREFIX, NODES, ROOT, Tutorial, tutorial_followed
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("release")

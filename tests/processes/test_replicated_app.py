@@ -1,13 +1,8 @@
 """A project keeps its default database, and replicates one app beside it (docs/tutorial-state.md)."""
 
-import contextlib
-import os
-import subprocess
-
 import pytest
 
-from tests import services
-from tests.processes.tutorial import DATABASE_PREFIX, Tutorial
+from tests.processes.tutorial import tutorial_followed
 
 pytestmark = pytest.mark.processes
 
@@ -86,23 +81,6 @@ def test_a_marker_keeps_its_options(raft_inline):
     set_quota.propose(name="beta", quota=1)
     assert (Flag.objects.count(), connection.in_atomic_block) == (1, False)
 """
-
-
-@contextlib.contextmanager
-def tutorial_followed(directory, default, **options):
-    """Follow the page with a default database of this vendor. It ends with the nodes a, b and d running."""
-    services.program("curl")
-    with contextlib.ExitStack() as stack:
-        if default == "postgresql":
-            server = services.postgresql("public")
-            options["postgresql"] = {f"PG{key}": str(server[key]) for key in ("HOST", "PORT", "USER")}
-            drop = ["dropdb", "--force", "--if-exists", f"{DATABASE_PREFIX}default"]
-            stack.callback(subprocess.run, drop, env=os.environ | options["postgresql"], check=True)
-        tutorial = stack.enter_context(Tutorial(directory, "docs/tutorial-state.md", **options))
-        kinds = [kind for kind, _, _ in tutorial.blocks]
-        assert (kinds.count("prints"), kinds.count("kill"), kinds.count("terminal")) == (4, 1, 1)
-        tutorial.follow()
-        yield tutorial
 
 
 @pytest.fixture(scope="module", params=["postgresql", pytest.param("sqlite", marks=pytest.mark.long("scenarios"))])

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.hosts import HostCluster
-from tests.processes.test_orm_postgresql import cluster_of, node_databases
+from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes

@@ -8,9 +8,9 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from tests import server_faults, services
+from tests.processes.http_requests import get
+from tests.processes.postgresql_application import Application, statements_of
 from tests.processes.postgresql_hosts import PostgresqlCluster
-from tests.processes.test_postgresql_commit import Application, statements_of
-from tests.processes.test_readiness import get
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.timeout(600)]

@@ -12,8 +12,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.hosts import HostCluster
 from tests.processes import recipes
+from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.processes.shelf.holder import Application
-from tests.processes.test_orm_postgresql import cluster_of, node_databases
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
 from tests.waiting import wait_until
 

@@ -12,7 +12,7 @@ import pytest
 
 from tests import services
 from tests.hosts import HostCluster
-from tests.processes.test_files import SETTINGS, running
+from tests.processes.media import SETTINGS, running
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]

@@ -7,20 +7,12 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.hosts import HostCluster
-from tests.processes.test_orm import contents
+from tests.processes.orm_site import SMALL, contents
 
 pytestmark = pytest.mark.processes
 
 BOUND = 90
 SHELL = ("shell", "-v", "0", "-c")
-# Every few hundred rows a file of the log is full.
-SMALL = {
-    "SEGMENT_BYTES": 65_536,
-    "COMPACT_LOG_BYTES": 131_072,
-    "KEEP_LOG_BYTES": 65_536,
-    "KEEP_LOG_ENTRIES": 1,
-    "SNAPSHOT_BYTES_PER_SECOND": 4 << 20,
-}
 WRITE = """
 from demo_site.bank.models import Account
 for number in range(60):

@@ -7,8 +7,8 @@ import threading
 import pytest
 
 from tests.backends.postgresql import connect
+from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
 from tests.processes.shelf.holder import Application
-from tests.processes.test_orm_postgresql import assert_equal, cluster_of, node_databases
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")

@@ -32,7 +32,10 @@ def cluster(request, tmp_path, monkeypatch):
         if request.param == "sqlite":
             made = HostCluster(3, tmp_path, settings_module=SETTINGS, options=OPTIONS)
         else:
-            from tests.processes.test_orm_postgresql import cluster_of, node_databases  # it needs psycopg
+            from tests.processes.postgresql_databases import (
+                cluster_of,  # it needs psycopg
+                node_databases,  # it needs psycopg
+            )
 
             made = cluster_of(stack.enter_context(node_databases()), tmp_path, SETTINGS, options=OPTIONS)
         for host in stack.enter_context(made):

@@ -8,7 +8,7 @@ import pytest
 
 from tests.backends.postgresql import connect
 from tests.hosts import HostCluster
-from tests.processes.test_orm_postgresql import cluster_of, server
+from tests.processes.postgresql_databases import cluster_of, server
 from tests.waiting import wait_until
 
 __all__ = ["server"]  # the fixture

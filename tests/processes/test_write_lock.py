@@ -2,8 +2,6 @@
 
 import json
 import signal
-import subprocess
-import sys
 import threading
 import urllib.error
 import urllib.request
@@ -13,29 +11,13 @@ import pytest
 
 from raftlog.raft.coordinator.lock_table import LEASE
 from tests.hosts import HostCluster
+from tests.processes.orm_site import contents, finish, start_load
 from tests.processes.shelf.holder import Application
-from tests.processes.test_orm import contents
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
 THREADS = 8  # of each of the three app processes
-
-
-def start_load(node, kind, threads, count):
-    return subprocess.Popen(
-        [sys.executable, "-m", "tests.processes.shelf.load", kind, str(threads), str(count)],
-        env=node.environment,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-
-
-def finish(process, timeout=120):
-    output, _ = process.communicate(timeout=timeout)
-    assert process.returncode == 0
-    return json.loads(output.splitlines()[-1])
 
 
 def hits(node):

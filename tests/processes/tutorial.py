@@ -6,6 +6,7 @@ A comment before each block says what it is. `<!-- run -->` calls Tutorial._run(
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import re
@@ -21,6 +22,7 @@ from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.testing.processes import ending_with_caller, free_ports
+from tests import services
 from tests.startup import STARTUP
 from tests.waiting import wait_until
 
@@ -266,3 +268,20 @@ class Tutorial:
             timeout=900,
             check=False,
         )
+
+
+@contextlib.contextmanager
+def tutorial_followed(directory, default, **options):
+    """Follow the page with a default database of this vendor. It ends with the nodes a, b and d running."""
+    services.program("curl")
+    with contextlib.ExitStack() as stack:
+        if default == "postgresql":
+            server = services.postgresql("public")
+            options["postgresql"] = {f"PG{key}": str(server[key]) for key in ("HOST", "PORT", "USER")}
+            drop = ["dropdb", "--force", "--if-exists", f"{DATABASE_PREFIX}default"]
+            stack.callback(subprocess.run, drop, env=os.environ | options["postgresql"], check=True)
+        tutorial = stack.enter_context(Tutorial(directory, "docs/tutorial-state.md", **options))
+        kinds = [kind for kind, _, _ in tutorial.blocks]
+        assert (kinds.count("prints"), kinds.count("kill"), kinds.count("terminal")) == (4, 1, 1)
+        tutorial.follow()
+        yield tutorial

@@ -10,17 +10,13 @@ from raftlog.backends.sqlite3 import snapshot
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions import SnapshotError
-from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
 from tests.apply.conftest import migrated_sqlite
-from tests.apply.log import CLUSTER, START, apply_all, inserting, opened
+from tests.apply.log import CLUSTER, apply_all, inserting, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
-
-
-def describe(index, term):
-    return LogBase(index=index, term=term, log_time=START, configuration_index=1)
+from tests.snapshots.log_base import describe
 
 
 def never(index, term):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests import services
-from tests.testing.test_pytest_plugin import run, run_pytest
+from tests.testing.project_runs import run, run_pytest
 
 pytestmark = pytest.mark.processes
 

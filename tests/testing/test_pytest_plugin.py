@@ -1,19 +1,13 @@
 """The pytest plugin works in another project: the one of docs/howto/testing.md."""
 
-import importlib.metadata
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-from tests.startup import STARTUP
+from tests.testing.project_runs import ROOT, run, run_pytest
 
 pytestmark = pytest.mark.processes
 
-ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "howto" / "testing.md"
 FILES = re.compile(r"<!-- file: (\S+) -->\n```python\n(.*?)```", re.DOTALL)
 SETTINGS = """
@@ -65,25 +59,6 @@ def project(tmp_path_factory):
     for name, text in FILES.findall(PAGE.read_text()):
         (directory / name).write_text(text)
     return directory
-
-
-def run(directory, *arguments, **environment):
-    return subprocess.run(
-        [sys.executable, *arguments],
-        cwd=directory,
-        env={**os.environ, "PYTHONPATH": f"{ROOT}:{directory}:{STARTUP}", **environment},
-        capture_output=True,
-        text=True,
-        timeout=300,
-        check=False,
-    )
-
-
-def run_pytest(directory, *arguments):
-    # pytest finds the plugin only if this checkout is installed, with its present entry points.
-    is_found = "raftlog" in {entry.name for entry in importlib.metadata.entry_points(group="pytest11")}
-    plugin = [] if is_found else ["-p", "raftlog.testing.pytest_plugin"]
-    return run(directory, "-m", "pytest", "-p", "no:cacheprovider", *plugin, *arguments)
 
 
 def test_the_examples_of_the_page_pass_under_pytest(project):

@@ -1,42 +1,15 @@
 """A torture run checks promises about transactions. It finds each one that a test breaks on purpose."""
 
 import re
-import sqlite3
 
 import pytest
 
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 from tests.torture import orm_verify
-from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
 from tests.torture.recorded import Orm
 from tests.torture.records import APPLIED, NOTHING, UNANSWERED, Call, Called, Ended
+from tests.torture.sample_database import make_database
 from tests.torture.torture_site.mutations import MUTATIONS
-
-TABLES = """
-    CREATE TABLE torture_marker (id integer PRIMARY KEY, reference text);
-    CREATE TABLE torture_account (id integer PRIMARY KEY, reference text DEFAULT '', balance integer);
-    CREATE TABLE torture_joint (id integer PRIMARY KEY, reference text DEFAULT '', balance integer, pair integer);
-    CREATE TABLE torture_booking (id integer PRIMARY KEY, slot text, reference text);
-    CREATE TABLE torture_username (id integer PRIMARY KEY, name text, reference text);
-    CREATE TABLE torture_job (id integer PRIMARY KEY, reference text);
-    CREATE TABLE torture_hit (id integer PRIMARY KEY, count integer);
-    INSERT INTO torture_hit VALUES (1, 0);
-"""
-
-
-def make_database(path, *statements):
-    with sqlite3.connect(path) as connection:
-        connection.executescript(TABLES)
-        for number in range(1, ACCOUNTS + 1):
-            connection.execute("INSERT INTO torture_account (id, balance) VALUES (?, ?)", [number, BALANCE])
-        for number in (2, 3):
-            connection.execute(
-                "INSERT INTO torture_joint (id, balance, pair) VALUES (?, ?, 1)", [number, JOINT_BALANCE]
-            )
-        for statement in statements:
-            connection.execute(statement)
-    connection.close()
-    return path
 
 
 def call(number, action, *steps, end=APPLIED, output=None, at=None, took=0.5):

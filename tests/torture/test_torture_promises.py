@@ -5,7 +5,7 @@ import pytest
 from tests.torture import orm_promises, orm_rows, orm_verify
 from tests.torture.nemesis import Strike
 from tests.torture.records import APPLIED, COMMITTING, INSERTING, LOCKED, NOTHING, WORKING, Call, Called, Ended, Noted
-from tests.torture.test_torture_orm import make_database
+from tests.torture.sample_database import make_database
 
 
 def call(number, action, way, began, ended, *, notes=(), **end):

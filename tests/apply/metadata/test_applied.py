@@ -2,7 +2,7 @@
 
 import random
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import psycopg
 import pytest
@@ -11,34 +11,14 @@ from django.db import connection
 from raftlog.apply.metadata import sessions
 from raftlog.apply.transactions import versions
 from raftlog.apply.transactions.write_set import FORMAT, Deletes, Inserts, Updates, WriteSet, encode_write_set
-from raftlog.client.node_log import log_replaced
-from raftlog.client.transaction_log import InlineLog
 from raftlog.raft.consensus.entries import TRANSACTION, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED
-from tests.apply.conftest import default_database, make_tables, migrated_sqlite
+from tests.apply.databases import FIRST, replicated
 from tests.apply.log import SESSION, TABLES, apply_all, inserting, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
-from tests.backends import postgresql
 
 ITEM = "warehouse_item"
-FIRST = 8  # the index of the first transaction: making the tables has used lower ones
-
-
-@contextmanager
-def replicated(vendor, directory):
-    """A new database. Gives a second connection, which sees what a crash would leave: the committed rows."""
-    with log_replaced("default", InlineLog()):
-        if vendor == "sqlite":
-            with (
-                migrated_sqlite(directory),
-                closing(sqlite3.connect(connection.settings_dict["NAME"])) as other,
-            ):
-                yield other
-            return
-        with default_database(made := postgresql.settings(0)), postgresql.connect(made) as other:
-            make_tables()
-            yield other
 
 
 def rows(other):

@@ -1,7 +1,6 @@
 """Two nodes at one index have one running hash, unless they differ (rule: fingerprints)."""
 
 import random
-import sqlite3
 from pathlib import Path
 
 import pytest
@@ -13,28 +12,19 @@ from raftlog.apply.metadata.running_hash import History, Link, decode_difference
 from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import (
-    FORMAT,
     Addition,
     Deletes,
     Inserts,
     Updates,
-    WriteSet,
-    encode_write_set,
     row_hash,
 )
 from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.raft.consensus.entries import TRANSACTION, client_payload
-from tests.apply.log import SESSION, apply_all, opened
+from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
+from tests.apply.metadata.item_log import ITEM, OLD, Log, raw
 from tests.apply.warehouse.models import Item
-
-ITEM = "warehouse_item"
-
-
-def raw():
-    return sqlite3.connect(connection.settings_dict["NAME"], isolation_level=None)
 
 
 def kept_and_scanned():
@@ -43,21 +33,6 @@ def kept_and_scanned():
     found = {name: kept.get(name, EMPTY) for name in Schema(other).table_names()}, scan(other, Schema(other))
     other.close()
     return found
-
-
-class Log:
-    """Transactions on the table of items."""
-
-    def __init__(self) -> None:
-        self.writer = opened()
-        connection.ensure_connection()
-        self.table_schema = Schema(connection.connection).table(ITEM)
-
-    def transaction(self, *steps, base: int) -> None:
-        writer = self.writer
-        writer._sequence += 1
-        body = encode_write_set(WriteSet(FORMAT, base, 0, [(ITEM, self.table_schema.digest)], list(steps), [], []))
-        writer.raw(client_payload(TRANSACTION, SESSION, writer._sequence, 0, body))
 
 
 def mixed_log(seed: int) -> list[bytes]:
@@ -158,9 +133,6 @@ def refused(steps, *, base, edit, entries=()):
     found = database.transactions.applier.unexplained
     machine.close()
     return found
-
-
-OLD = row_hash((1, "a", 1))
 
 
 @pytest.mark.parametrize(

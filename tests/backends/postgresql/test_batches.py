@@ -8,9 +8,9 @@ import pytest
 from raftlog.apply.transactions.write_set import FORMAT, Notifications, WriteSet, encode_write_set
 from raftlog.raft.consensus.entries import TRANSACTION, client_payload
 from raftlog.raft.server.ports import APPLIED
-from tests.apply.log import apply_all, opened
+from tests.apply.databases import FIRST, replicated
+from tests.apply.log import SESSION, apply_all, opened
 from tests.apply.machines import new_machine
-from tests.apply.metadata.test_applied import FIRST, SESSION, replicated
 
 
 @pytest.fixture(autouse=True)

@@ -12,8 +12,8 @@ from raftlog.backends.postgresql.transaction import command_group
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
+from tests.commands.caller import group_sizes
 from tests.commands.conftest import caller, declare, leader
-from tests.commands.test_group import group_sizes
 
 __all__ = ["caller", "declare", "leader"]
 pytestmark = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)

@@ -29,7 +29,7 @@ from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch, client_paylo
 from raftlog.raft.server.ports import ApplyProgress
 from tests.apply.log import SESSION, apply_all
 from tests.backends import postgresql
-from tests.backends.postgresql.test_pipeline import started
+from tests.backends.postgresql.batches import started
 from tests.waiting import wait_until
 
 SHOWN = "SELECT (SELECT count(*) FROM worded), applied_index FROM raftlog_appliedindex"

@@ -10,7 +10,7 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions, rewritten
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.postgresql import Cluster, connect, settings
-from tests.backends.postgresql.test_sequences import outcome
+from tests.backends.postgresql.outcomes import outcome
 
 # These exist before raftlog comes, as in a database that is adopted.
 TABLES = """

@@ -15,7 +15,7 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.snapshots import make as snapshots
 from tests import services
 from tests.backends import postgresql
-from tests.backends.postgresql.test_snapshot import ALIAS, snapshot_of
+from tests.backends.postgresql.snapshots import ALIAS, snapshot_of
 
 pytestmark = pytest.mark.long("versions")  # the newest server has PostGIS
 

@@ -1,10 +1,10 @@
 """Every sequence is one sequence: two hosts give the values that two sessions of one PostgreSQL server give."""
 
-import psycopg
 import pytest
-from django.db import DatabaseError, models, transaction
+from django.db import models, transaction
 
 from tests.backends.postgresql import Cluster, connect, settings
+from tests.backends.postgresql.outcomes import outcome
 
 TABLES = """
 CREATE SEQUENCE s;
@@ -119,13 +119,6 @@ SCRIPTS = {
         ORM,
     ],
 }
-
-
-def outcome(run, sql):
-    try:
-        return run(sql)
-    except (psycopg.Error, DatabaseError) as error:
-        return (error.__cause__ or error).sqlstate
 
 
 def play(script, sessions):

@@ -1,7 +1,5 @@
 """A snapshot of PostgreSQL is the SQL of pg_dump. It is restored in one transaction, under open connections."""
 
-import os
-import shutil
 import subprocess
 import threading
 from contextlib import closing
@@ -12,7 +10,6 @@ import pytest
 from django.db import connections, transaction
 
 from raftlog.apply.administration import administration_of
-from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.postgresql.snapshot import database as module
 from raftlog.backends.postgresql.snapshot import pg_dump
 from raftlog.client.node_log import log_for
@@ -27,23 +24,9 @@ from tests import services
 from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
 from tests.backends import postgresql
-from tests.backends.sqlite3.test_own_connection import Member, compared
-from tests.operations.backup.test_private import mode_of, no_umask
-
-ALIAS = "replicated"
-CLUSTER = "c" * 32
-
-
-def snapshot_of(path, **keywords):
-    return snapshots.make_snapshot(ALIAS, path, lambda index, term: LogBase(index=index, term=term), **keywords)
-
-
-def stand_at(database, index, cluster_id=CLUSTER):
-    with database.connection.applying():
-        ensure_tables(ALIAS)
-    with postgresql.connect(database.connection.settings_dict) as raw:
-        raw.execute("UPDATE raftlog_appliedindex SET applied_index = %s, applied_term = 1, cluster_id = %s",
-                    (index, cluster_id))  # fmt: skip
+from tests.backends.comparison import Member, compared
+from tests.backends.postgresql.snapshots import ALIAS, CLUSTER, pg_dump_that_edits, snapshot_of, stand_at
+from tests.operations.backup.file_modes import mode_of, no_umask
 
 
 @pytest.fixture
@@ -344,19 +327,6 @@ def test_the_digest_names_computed_values_and_materialized_views_that_differ(dat
     rows = {each["table"]: [row["node"] for row in each["rows"]] for each in found["differences"]}
     assert {"id": "1", "name": "later"} in rows["mark (computed)"]
     assert [row["bare"] for row in rows["place (computed)"]] == ["Nîmes"]
-
-
-def pg_dump_that_edits(script, tmp_path, monkeypatch):
-    """Put a pg_dump on the PATH whose SQL goes through sed."""
-    program = tmp_path / "bin" / "pg_dump"
-    program.parent.mkdir()
-    program.write_text(
-        f"""#!/bin/sh
-        {shutil.which("pg_dump")} "$@" > "$0.out" || exit
-        zcat < "$0.out" | sed '{script}' | gzip"""
-    )
-    program.chmod(0o700)
-    monkeypatch.setenv("PATH", f"{program.parent}{os.pathsep}{os.environ['PATH']}")
 
 
 def test_settings_that_only_a_newer_pg_dump_knows_are_skipped(database, tmp_path, monkeypatch):

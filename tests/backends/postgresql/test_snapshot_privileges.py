@@ -16,7 +16,7 @@ from raftlog.snapshots import make as snapshots
 from tests import services
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_roles
-from tests.backends.postgresql.test_snapshot import ALIAS, pg_dump_that_edits, snapshot_of, stand_at
+from tests.backends.postgresql.snapshots import ALIAS, pg_dump_that_edits, snapshot_of, stand_at
 
 SCHEMA = """
 SET ROLE {site};

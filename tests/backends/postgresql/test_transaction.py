@@ -12,7 +12,7 @@ from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, Cluster, connect
-from tests.backends.test_transaction import Thing, things
+from tests.backends.things import Thing, things
 
 
 class Parcel(models.Model):

@@ -14,8 +14,8 @@ from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.cluster import Cluster
-from tests.backends.sqlite3.test_fast_insert import assert_whole
-from tests.backends.sqlite3.test_pause import be_paused, elsewhere
+from tests.backends.sqlite3.models import assert_whole
+from tests.backends.sqlite3.pauses import be_paused, elsewhere
 
 ROWS = "INSERT INTO tally VALUES (1, 'a', 1, 2, 0, 0, NULL), (2, 'b', 1, 2, 0, 0, NULL), (3, 'c', 2, 2, 0, 0, NULL)"
 

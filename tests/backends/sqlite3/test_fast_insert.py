@@ -13,13 +13,12 @@ from django.test.utils import CaptureQueriesContext
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import FAST_PATH, decode_write_set, is_same
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.execution.fast_insert import Unpredictable, stored_value
 from raftlog.backends.sqlite3.schema.columns import affinity
 from tests.backends.cluster import Cluster
+from tests.backends.sqlite3.models import Leaf, Sort, assert_whole
 
 TYPES = (
     "integer",
@@ -38,16 +37,6 @@ NUMBERS = st.from_regex(r"\A[ +-]?[0-9]{0,18}[.]?[0-9]{0,4}(e[0-9])?\Z")
 RECREATE_SORT = (
     "DROP TABLE tests_insert_sort; CREATE TABLE tests_insert_sort (id integer PRIMARY KEY AUTOINCREMENT, name text"
 )
-
-
-class Sort(models.Model):
-    name = models.CharField(max_length=9)
-
-    class Meta:
-        app_label = "tests_insert"
-
-    def __str__(self):
-        return self.name
 
 
 class Tea(models.Model):
@@ -71,19 +60,6 @@ class Tea(models.Model):
         return self.name
 
 
-class Leaf(models.Model):
-    """Other rows can be a reason to refuse this one."""
-
-    sort = models.ForeignKey(Sort, models.CASCADE, null=True)
-    name = models.CharField(max_length=9, unique=True, null=True)  # noqa: DJ001
-
-    class Meta:
-        app_label = "tests_insert"
-
-    def __str__(self):
-        return str(self.name)
-
-
 @pytest.fixture
 def cluster(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
@@ -99,18 +75,6 @@ def cluster(tmp_path, django_db_blocker):
 
 def used_fast_path(cluster):
     return bool(decode_write_set(cluster.entries[-1]).flags & FAST_PATH)
-
-
-def assert_whole(cluster):
-    """The hosts are equal, and the fingerprints that the entries gave are those of the stored rows."""
-    cluster.assert_equal()
-    applier = cluster.hosts[0].applier
-    known = {
-        name: versions.fingerprint
-        for name, versions in applier.versions.tables().items()
-        if versions.fingerprint != EMPTY
-    }
-    assert known == {name: found for name, found in scan(applier.connection, applier.schema).items() if found != EMPTY}
 
 
 @given(

@@ -17,6 +17,7 @@ from tests.apply.log import batch, configuration
 from tests.apply.machines import new_machine
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA
+from tests.backends.sqlite3.files import replace
 
 
 @pytest.fixture
@@ -64,20 +65,6 @@ def test_what_the_backend_can_do_is_told_before_there_is_a_database(path, unmade
     assert unmade.features.supports_json_field
     assert checks.check_schema(None, databases=["default"]) == []
     assert not path.exists()
-
-
-def replace(path):
-    """Put another database at the path: a copy with another row, as a restored backup has."""
-    copy = path.with_suffix(".copy")
-    with sqlite3.connect(f"file:{path}?mode=ro", uri=True) as source, sqlite3.connect(copy) as target:
-        source.backup(target)
-        target.execute("UPDATE worded SET word = 'new'")
-        target.commit()
-    source.close()
-    target.close()
-    for suffix in ("-wal", "-shm"):
-        os.unlink(f"{path}{suffix}")
-    os.replace(copy, path)
 
 
 def delete(path):

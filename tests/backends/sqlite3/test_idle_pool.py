@@ -11,7 +11,7 @@ from django.db.backends.signals import connection_created
 from raftlog.backends.sqlite3 import idle_pool
 from tests.backends.cluster import Cluster
 from tests.backends.conftest import SCHEMA, contents
-from tests.backends.sqlite3.test_file import replace
+from tests.backends.sqlite3.files import replace
 
 
 @pytest.fixture

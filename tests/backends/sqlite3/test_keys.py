@@ -12,8 +12,8 @@ from raftlog.client.effects import Effects
 from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.coordinator.messages import AllocatedKeys
-from tests.backends.sqlite3.test_fast_insert import Leaf, Sort
-from tests.backends.test_transaction import Thing, cluster, things
+from tests.backends.sqlite3.models import Leaf, Sort
+from tests.backends.things import Thing, cluster, things
 
 __all__ = ["cluster"]  # the fixture
 

@@ -11,14 +11,14 @@ from django.db.backends.signals import connection_created
 from raftlog.apply.administration import administration_of
 from raftlog.backends.sqlite3.schema.computed import computed_values
 from raftlog.exceptions import SnapshotError
-from raftlog.operations.divergence.cluster_digest import DIFFERENT, IDENTICAL, difference_lines, report, sentence
-from raftlog.operations.divergence.digest import Digest, PinnedReader
+from raftlog.operations.divergence.cluster_digest import DIFFERENT, IDENTICAL, difference_lines, sentence
 from raftlog.operations.divergence.scan import Scanner
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.unreplicated import count_rows
+from tests.backends.comparison import Member, compared
 from tests.backends.conftest import ALIAS, make_database
-from tests.backends.sqlite3.test_snapshot import replicated, snapshot_of, stand_at
-from tests.operations.divergence.test_compare import made
+from tests.backends.sqlite3.snapshots import replicated, snapshot_of, stand_at
+from tests.operations.divergence.nodes import made
 
 __all__ = ["make_database", "replicated"]  # fixtures
 
@@ -111,25 +111,6 @@ def test_a_snapshot_whose_index_cannot_be_rebuilt_leaves_the_old_database(replic
     with pytest.raises(SnapshotError, match="cannot rebuild the indexes of price"):
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", move_aside=pytest.fail if is_restore else None)
     assert replicated.run("SELECT name FROM parent") == [("newer",)]
-
-
-class Member:
-    """A node's digest of the database as it is now, as `raft digest` sees it. All running hashes are equal."""
-
-    is_done, error = True, ""
-
-    def __init__(self, node_id, connection, request):
-        reader = PinnedReader(connection.table_reader())
-        request.addfinalizer(reader.close)
-        digest = Digest(reader, [], "")
-        digest._hash()
-        digest.state = "done"
-        self.node_id, self.status, self.ask_about_rows = node_id, digest.status(), digest.ask
-        self.hashes = dict.fromkeys(range(100), (0, b"x"))
-
-
-def compared(*members):
-    return report(SimpleNamespace(members=members, voters=["a", "b", "c"], leader_id="a"))
 
 
 @pytest.mark.parametrize("index_of_others", [50, 51], ids=["same entry", "later entry"])

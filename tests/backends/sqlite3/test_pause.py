@@ -10,14 +10,14 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
-from raftlog.backends.sqlite3.locks.watchdog import watchdog
 from raftlog.backends.sqlite3.optimistic.hold_limit import IDLE_LIMIT
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
 from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import clock
-from tests.backends.test_transaction import cluster, things
+from tests.backends.sqlite3.pauses import be_paused, elsewhere
+from tests.backends.things import cluster, things
 from tests.waiting import wait_until
 
 __all__ = ["cluster"]  # the fixture
@@ -28,21 +28,6 @@ COUNT = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i 
 @pytest.fixture
 def short_limit(monkeypatch):
     monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 0.01)
-
-
-def be_paused(host, *, is_slow=False):
-    """Let one of the limits pass now, and wait for the watchdog."""
-    local = host.connection.local_transaction
-    limit = local.hold_watch._limit
-    setattr(limit, "_ends_at" if is_slow else "_used_at", -inf)
-    watchdog.watch(local.write_lock, 0.0, limit.check)
-    wait_until(lambda: local.state is State.PAUSED)
-
-
-def elsewhere(host, sql):
-    with Effects() as effects:
-        effects.outer = None  # another process
-        host.run(sql)
 
 
 def test_an_idle_transaction_lets_others_on_its_host_commit_and_continues_without_a_lock(cluster, monkeypatch):

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 from django.db import connections, transaction
 
-from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3 import snapshot as sqlite
 from raftlog.backends.sqlite3.apply.versions import Versions
@@ -18,32 +17,10 @@ from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import BLOCK_BYTES
-from tests.backends.conftest import ALIAS, end_with, make_database
+from tests.backends.conftest import ALIAS, make_database
+from tests.backends.sqlite3.snapshots import replicated, snapshot_of, stand_at
 
-__all__ = ["make_database"]  # the fixture
-
-
-def snapshot_of(database, path):
-    return snapshots.make_snapshot(ALIAS, path, lambda index, term: LogBase(index=index, term=term))
-
-
-@pytest.fixture
-def replicated(make_database):
-    """A database with raftlog's tables, a row, and the log's position at 7."""
-    database = make_database()
-    with database.connection.applying():
-        ensure_tables(ALIAS)
-        stand_at(database, 7)
-    database.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
-    return database
-
-
-def stand_at(database, index, cluster_id="c" * 32):
-    with database.connection.applying() as port, transaction.atomic(using=ALIAS):
-        database.run(
-            "UPDATE raftlog_appliedindex SET applied_index = %s, applied_term = 1, cluster_id = %s", index, cluster_id
-        )
-        end_with(port, index)
+__all__ = ["make_database", "replicated"]  # fixtures
 
 
 def names(database):

@@ -14,7 +14,7 @@ from raftlog.raft.consensus.log_base import LogBase
 from tests.apply.conftest import sqlite_database
 from tests.apply.log import CLUSTER, START, apply_all, opened
 from tests.apply.machines import new_machine
-from tests.operations.backup.test_private import mode_of, no_umask
+from tests.operations.backup.file_modes import mode_of, no_umask
 
 
 def raft(*arguments):

@@ -1,12 +1,11 @@
 """`raft log` on a directory: pages, filters, hidden values; read only and without its lock."""
 
-import io
 import json
 import shutil
 from datetime import UTC, datetime
 
 import pytest
-from django.core.management import CommandError, call_command
+from django.core.management import CommandError
 from django.test import override_settings
 from django.utils import timezone
 
@@ -20,10 +19,7 @@ from raftlog.raft.log import open_storage
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from tests.apply.log import group_of
-
-SECOND = 1_000_000
-START = 1_767_225_600 * SECOND  # 2026-01-01
-SESSION = b"s" * 16
+from tests.management.raft.log_output import SECOND, SESSION, START, json_shown, shown
 
 
 def entries(first, count, term):
@@ -59,16 +55,6 @@ def settings(tmp_path):
     options = {"NODE_ID": "a", "DATA_DIR": str(tmp_path / "raft")}
     with override_settings(RAFTLOG=options | {"SECRET_KEYS": ["k" * 32]}):
         yield
-
-
-def shown(*arguments):
-    output = io.StringIO()
-    call_command("raft", "log", *arguments, stdout=output)
-    return output.getvalue().splitlines()
-
-
-def json_shown(*arguments):
-    return [json.loads(line) for line in shown("--json", *arguments)]
 
 
 def indices(*arguments):

@@ -1,9 +1,6 @@
 """No other user of the host, and no visitor, can read a copy of the database (rule: private copies)."""
 
-import contextlib
 import io
-import os
-import stat
 
 import pytest
 from django.core.files.storage import FileSystemStorage
@@ -13,21 +10,9 @@ from raftlog import checks
 from raftlog.apply.administration import administration_of
 from raftlog.operations.backup.store import BackupStore, piece_name
 from raftlog.snapshots.incoming import About, Incoming
+from tests.operations.backup.file_modes import mode_of, no_umask
 
 FILES = "django.core.files.storage.FileSystemStorage"
-
-
-@contextlib.contextmanager
-def no_umask():
-    previous = os.umask(0)
-    try:
-        yield
-    finally:
-        os.umask(previous)
-
-
-def mode_of(path):
-    return stat.S_IMODE(path.stat().st_mode)
 
 
 @pytest.mark.parametrize(

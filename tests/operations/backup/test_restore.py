@@ -28,7 +28,7 @@ from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
-from tests.operations.backup.test_schedule import Service
+from tests.operations.backup.fakes import Service
 from tests.raft.log.memory import MemoryLog
 
 MEMBERS = Configuration(CLUSTER, {"x": Server("ws://x", "f" * 32)}, ("x",))

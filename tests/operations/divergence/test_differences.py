@@ -3,73 +3,27 @@
 An entry that this database refuses is held: it waits until the majority's result is known.
 """
 
-import sqlite3
 import threading
 
-import msgspec
 import pytest
 from django.db import connection
 
 from raftlog.apply.metadata.tables import read_diverged
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
-from raftlog.apply.transactions.write_set import FORMAT, Inserts, Updates, WriteSet, row_hash
-from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.backends.sqlite3.inspection.table_reader import TableReader
+from raftlog.apply.transactions.write_set import Inserts, Updates, row_hash
 from raftlog.exceptions import ApplyStopped
 from raftlog.operations.divergence import differences
-from raftlog.operations.divergence.differences import ANSWERS, asking, remainders, row_difference, row_differences
+from raftlog.operations.divergence.differences import asking, remainders, row_difference, row_differences
 from raftlog.operations.divergence.secrets import hide
 from tests.apply.conftest import replicated_sqlite
 from tests.apply.log import apply_all, batch
 from tests.apply.machines import new_machine
-from tests.apply.metadata.test_running_hash import ITEM, OLD, Log, raw
+from tests.apply.metadata.item_log import ITEM, OLD, Log, raw
+from tests.operations.divergence.databases import Database
 from tests.waiting import wait_until
 
 __all__ = ["replicated_sqlite"]  # the fixture
-SCHEMA = """
-CREATE TABLE t (id integer PRIMARY KEY, v text);
-CREATE TABLE pair (x integer, y text, v blob, PRIMARY KEY (x, y)) WITHOUT ROWID;
-CREATE TABLE plain (v);
-"""
-
-
-class Database:
-    """A database that applies inserts and updates of table t."""
-
-    def __init__(self, path):
-        self.raw = sqlite3.connect(path, isolation_level=None)
-        self.raw.execute("PRAGMA journal_mode = WAL")
-        self.raw.executescript(SCHEMA)
-        self.applier = TransactionApplier(self.raw)
-        self.applier.make_tables()
-        self.reader = TableReader("default", path)
-        self.index = 0
-
-    def apply(self, table, rows, *, updates=False):
-        self.index += 1
-        step = Updates(0, [1], rows) if updates else Inserts(0, rows)
-        digest = self.applier.schema.table(table).digest
-        write_set = WriteSet(
-            format=FORMAT,
-            base=self.index - 1,
-            flags=0,
-            tables=[(table, digest)],
-            steps=[step],
-            read_tables=[],
-            read_rows=[],
-        )
-        assert self.applier.apply_and_commit(self.index, write_set).kind is ApplyStatus.APPLIED
-        self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = ?", (self.index,))
-
-    def ask(self, name, arguments):
-        """Answer as a peer does, with encoded messages."""
-        arguments = msgspec.msgpack.decode(msgspec.msgpack.encode(arguments))
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(ANSWERS[name](self.reader, arguments)))
-
-    def close(self):
-        self.reader.close()
-        self.raw.close()
 
 
 @pytest.fixture

@@ -11,10 +11,10 @@ from django.db import connection
 from raftlog.exceptions import SnapshotError
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.operations.divergence.scan import Scanner
+from tests.apply.databases import replicated
 from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
-from tests.apply.metadata.test_applied import replicated
-from tests.operations.divergence.test_compare import Service
+from tests.operations.divergence.nodes import Service
 
 FAILURE = sqlite3.OperationalError("unable to open database file")
 

@@ -18,8 +18,8 @@ from raftlog.operations.divergence import scan
 from raftlog.operations.divergence.differences import remainders
 from raftlog.operations.divergence.digest import Digest, PinnedReader
 from raftlog.operations.divergence.scan import Scanner
-from tests.operations.divergence.test_compare import Service
-from tests.operations.divergence.test_differences import Database
+from tests.operations.divergence.databases import Database
+from tests.operations.divergence.nodes import Service
 
 
 class Host(Database):

@@ -31,7 +31,7 @@ from tests.apply.warehouse.commands import OutOfStock, add_item, fail, take
 from tests.apply.warehouse.models import Item
 from tests.backends.sizes import low_thresholds
 from tests.commands.conftest import caller, declare, leader
-from tests.management.raft.test_log import json_shown
+from tests.management.raft.log_output import json_shown
 
 __all__ = ["caller", "declare", "leader"]  # fixtures
 

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from raftlog import conf
-from raftlog.exceptions import NodeUnavailable
 from raftlog.management.commands.raft import Command
 from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
@@ -26,39 +25,7 @@ from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.log import open_storage
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.utils import clock
-
-ADDRESSES = {"a": "ws://h:1", "b": "ws://h:2", "c": "ws://h:3"}
-WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
-CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
-
-
-def settings(**changes):
-    return conf.load_settings({"NODE_ID": "a", "MEMBERS": ADDRESSES} | changes)
-
-
-def status(node_id, **changes):
-    members = {
-        each: {"address": address, "voter": True, "incarnation": f"directory-{each}", "last_contact": 0.1}
-        for each, address in ADDRESSES.items()
-    }
-    return {
-        "node_id": node_id, "cluster_id": "f00", "incarnation": f"directory-{node_id}", "role": "follower",
-        "current_term": 3, "leader_id": "b", "commit_index": 9, "last_applied": 9, "problems": [], "members": members,
-        "configuration": CONFIGURATION, "address": ADDRESSES.get(node_id, WAITING_NODE["ADDRESS"]),
-    } | changes  # fmt: skip
-
-
-def report_of(config, reaches=None, **answers):
-    """The report of a cluster whose nodes give these answers: a status, or the text of an error."""
-
-    def ask(address):
-        places = {address: node_id for node_id, address in ADDRESSES.items()} | {None: config.node_id}
-        answer = answers.get(places.get(address), "[Errno 111] Connection refused")
-        if isinstance(answer, str):
-            raise NodeUnavailable(f"the node at {address} cannot be reached: {answer}")
-        return msgspec.convert(answer, NodeStatus)
-
-    return collect(config, ask, probe=reaches and (lambda nodes: reaches))
+from tests.operations.status.reports import ADDRESSES, CONFIGURATION, WAITING_NODE, report_of, settings, status
 
 
 def steps_of(condition):

@@ -4,7 +4,7 @@ import pytest
 from django.template import Context, Engine
 
 from raftlog.admin.cluster import fragment_context
-from tests.operations.status.test_conditions import report_of, settings, status
+from tests.operations.status.reports import report_of, settings, status
 
 PRIMARY = {"node_id": "b", "epoch": 7, "address": "host=db-b"}
 NO_SPACE = "No space left on device"

@@ -8,6 +8,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+import msgspec
 
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, EntryId, Run, client_payload
@@ -352,3 +355,32 @@ def change(cluster, wanted, based_on=None):
     leader = cluster.leader
     index = leader.configuration_index if based_on is None else based_on
     return cluster.do(leader.node_id, lambda raft: raft.change_configuration(wanted, index, cluster.now))
+
+
+def with_priorities(priorities, **others):
+    cluster = Cluster(*priorities, formed=True, **others)
+    configuration = cluster.rafts["a"].configuration
+    servers = {
+        node_id: msgspec.structs.replace(server, priority=priorities.get(node_id, 0))
+        for node_id, server in configuration.servers.items()
+    }
+    for disk in cluster.disks.values():
+        disk.batches.clear()
+    cluster.form(msgspec.structs.replace(configuration, servers=servers))
+    for node_id in cluster.disks:
+        cluster.restart(node_id)
+    return cluster
+
+
+def pulled(cluster: Cluster, node_id: str = "c") -> LogBase:
+    """The server has pulled the snapshot that it needs, and restores it."""
+    wanted = cluster.rafts[node_id].wanted_snapshot
+    assert wanted is not None
+    snapshot = cluster.snapshot(wanted.peer)
+    assert snapshot.index >= wanted.minimum_index
+    cluster.restore(node_id, snapshot)
+    cluster.settle()
+    return snapshot
+
+
+LEASES = replace(SETTINGS, read_lease=True)

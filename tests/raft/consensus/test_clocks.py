@@ -5,32 +5,11 @@ import pytest
 from raftlog.raft.consensus import clocks
 from raftlog.raft.consensus.clocks import MAX_CLOCK_ERROR, describe_clock_error, learn_clock
 from raftlog.raft.consensus.events import ClockJudged, TransferStarted
-from tests.raft.consensus.cluster import SETTINGS, Cluster
-from tests.raft.consensus.test_priority import with_priorities
+from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
+from tests.raft.consensus.cluster import SETTINGS, Cluster, with_priorities
 
-SECOND = 1_000_000
-HOUR = 3_600 * SECOND
-DECADE = 10 * 8_766 * HOUR
-EPOCH = 1_700_000_000 * SECOND
 STABILIZATION = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
-
-
-def with_clocks(errors, cluster=None):
-    """A cluster whose servers' clocks are wrong by these microseconds."""
-    cluster = cluster or Cluster(*errors, formed=True)
-    for node_id, error in errors.items():
-        set_clock(cluster, node_id, error)
-    return cluster
-
-
-def set_clock(cluster, node_id, error):
-    raft = cluster.rafts[node_id]
-    raft.set_wall_clock(true_time(cluster) + error, cluster.now)
-
-
-def true_time(cluster):
-    return EPOCH + round(cluster.now * SECOND)
 
 
 def majority_time(cluster, node_id=""):

@@ -11,7 +11,7 @@ from raftlog.raft.consensus.messages import AppendEntries, InstallSnapshot, Inst
 from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import Cluster, pulled
 from tests.raft.consensus.messages import acknowledgement
 
 
@@ -30,17 +30,6 @@ def left_behind(*, entries: int = 8, settings: RaftSettings | None = None) -> Cl
     cluster.heal()
     cluster.run(0.25)
     return cluster
-
-
-def pulled(cluster: Cluster, node_id: str = "c") -> LogBase:
-    """The server has pulled the snapshot that it needs, and restores it."""
-    wanted = cluster.rafts[node_id].wanted_snapshot
-    assert wanted is not None
-    snapshot = cluster.snapshot(wanted.peer)
-    assert snapshot.index >= wanted.minimum_index
-    cluster.restore(node_id, snapshot)
-    cluster.settle()
-    return snapshot
 
 
 def sent(cluster: Cluster, kind: type, sender: str, recipient: str) -> list:

@@ -3,7 +3,8 @@
 import pytest
 
 from raftlog.exceptions import NotLeader, NotProposed
-from tests.raft.consensus.test_clocks import DECADE, HOUR, SECOND, Cluster, set_clock, true_time, with_clocks
+from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
+from tests.raft.consensus.cluster import Cluster
 
 
 def log_time(cluster, node_id):

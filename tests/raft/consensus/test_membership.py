@@ -8,9 +8,8 @@ from raftlog.raft.consensus.events import ChangeAbandoned, RemovedFromCluster
 from raftlog.raft.consensus.log_base import Transfer
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import Cluster, Disk, add_host, change, cluster_of, members, target
+from tests.raft.consensus.cluster import Cluster, Disk, add_host, change, cluster_of, members, pulled, target
 from tests.raft.consensus.messages import append_entries
-from tests.raft.consensus.test_install_snapshot import pulled
 
 
 def steps(cluster, node_id="a"):

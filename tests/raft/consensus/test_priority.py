@@ -2,7 +2,6 @@
 
 import random
 
-import msgspec
 import pytest
 
 from raftlog.exceptions import LeaderBusy
@@ -10,26 +9,11 @@ from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.raft.consensus.messages import TimeoutNow
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import SETTINGS, Cluster
+from tests.raft.consensus.cluster import SETTINGS, Cluster, with_priorities
 from tests.raft.consensus.invariants import InvariantViolated, check_state
 
 STABILIZATION = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
-
-
-def with_priorities(priorities, **others):
-    cluster = Cluster(*priorities, formed=True, **others)
-    configuration = cluster.rafts["a"].configuration
-    servers = {
-        node_id: msgspec.structs.replace(server, priority=priorities.get(node_id, 0))
-        for node_id, server in configuration.servers.items()
-    }
-    for disk in cluster.disks.values():
-        disk.batches.clear()
-    cluster.form(msgspec.structs.replace(configuration, servers=servers))
-    for node_id in cluster.disks:
-        cluster.restart(node_id)
-    return cluster
 
 
 def leads(cluster, node_id):

@@ -13,9 +13,8 @@ from raftlog.raft.consensus.read_leases import (
     own_lease_state,
 )
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import SETTINGS, Cluster
+from tests.raft.consensus.cluster import LEASES, SETTINGS, Cluster
 
-LEASES = replace(SETTINGS, read_lease=True)
 HOLD = LEASES.vote_hold
 
 

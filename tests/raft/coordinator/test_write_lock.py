@@ -16,9 +16,9 @@ from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, LockTable
 from raftlog.raft.coordinator.messages import ClaimStatus, CoordinatorResponse
 from raftlog.raft.server.ports import APPLIED, ForwardProposals
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
-from tests.raft.coordinator.test_lock_table import MINE, OTHERS, claim, payload, report
+from tests.raft.coordinator.claims import MINE, OTHERS, claim, payload, report
 from tests.raft.server.cluster import Cluster
-from tests.raft.server.test_proposals import FakeRaft
+from tests.raft.server.fake_raft import FakeRaft
 
 HELD, LOCKED, LOST, UNAVAILABLE, STOPPING = ClaimStatus
 

@@ -14,7 +14,7 @@ from raftlog.raft.log import data_directory
 from raftlog.raft.log.filesystem import SECTOR_BYTES
 from raftlog.raft.log.repair import execute_plan, plan_repair
 from tests.raft.log.helpers import all_entries, base_at, batch, opened, powered_off
-from tests.raft.log.test_damage import copy_of, data_of, disk, newest
+from tests.raft.log.sample_disk import copy_of, data_of, disk, newest
 from tests.simulation.crash_disk import CrashDisk
 
 __all__ = ["disk"]

@@ -12,7 +12,7 @@ from raftlog.raft.log.filesystem import SECTOR_BYTES
 from raftlog.raft.log.record import SECTOR_DATA
 from raftlog.raft.log.verify import Checked, Finding, check_directory, still_found, total_bytes
 from tests.raft.log.helpers import batch, opened
-from tests.raft.log.test_damage import contents, copy_of, data_of, disk, newest
+from tests.raft.log.sample_disk import contents, copy_of, data_of, disk, newest
 from tests.simulation.crash_disk import CrashDisk
 
 __all__ = ["disk"]

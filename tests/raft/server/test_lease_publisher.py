@@ -5,8 +5,7 @@ import pytest
 from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, OPEN_SESSION, SCHEMA, TRANSACTION, client_payload
 from raftlog.raft.server.lease_publisher import MAX_BATCHES, MAX_ENTRIES, WANTED_FOR, LeasePublisher
 from raftlog.raft.server.table_marks import EVERYTHING, UPLOADS, mark_of
-from tests.raft.consensus.cluster import Cluster
-from tests.raft.consensus.test_read_leases import LEASES
+from tests.raft.consensus.cluster import LEASES, Cluster
 
 
 class PublishingCluster(Cluster):

@@ -1,56 +1,17 @@
 """The way of a proposal to the leader, and the answer to each waiting caller."""
 
-from types import SimpleNamespace
-
 import msgspec
 import pytest
 
-from raftlog.exceptions import LeaderBusy, NodeUnavailable, NotLeader, Overloaded
-from raftlog.raft.consensus.configuration import Configuration, Server
-from raftlog.raft.consensus.entries import COMMAND, KEY, TRANSACTION, EntryId, client_payload
-from raftlog.raft.consensus.settings import RaftSettings
-from raftlog.raft.consensus.state import Role
+from raftlog.exceptions import LeaderBusy, NodeUnavailable, Overloaded
+from raftlog.raft.consensus.entries import COMMAND, KEY, TRANSACTION, client_payload
 from raftlog.raft.coordinator.lock_table import LockTable
 from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
+from tests.raft.server.fake_raft import FakeRaft
 
 SESSION = b"s" * 16
-
-
-class FakeRaft:
-    """The part of Raft that Proposals uses."""
-
-    node_id = "b"
-    settings = RaftSettings()
-    leader_epoch = 0
-
-    def __init__(self):
-        self.role, self.leader_id, self.current_term = Role.FOLLOWER, "", 1
-        self.configuration = Configuration("", {n: Server("") for n in "abc"}, ("a", "b", "c"))
-        self.appended, self.error = [], None
-        self.log = SimpleNamespace(last_index=0)
-
-    def propose(self, payloads, log_time, now):
-        if self.error:
-            raise self.error
-        if self.role is not Role.LEADER:
-            raise NotLeader(self.leader_id)
-        self.appended.extend(payloads)
-        self.log.last_index = len(self.appended)
-        return EntryId(len(self.appended), self.current_term)
-
-    def must_accept_proposals(self, now):
-        self.propose([], 0, now)
-
-    def expect_commit(self, peer, index):
-        self.expected = (peer, index)
-
-    def lead(self, term=1):
-        self.role, self.leader_id, self.current_term = Role.LEADER, self.node_id, term
-
-    def follow(self, leader_id, term):
-        self.role, self.leader_id, self.current_term = Role.FOLLOWER, leader_id, term
 
 
 @pytest.fixture

@@ -11,17 +11,12 @@ from collections.abc import Callable
 import pytest
 
 from raftlog.exceptions import HandshakeRefused, TransportError
-from raftlog.raft.consensus.entries import EntryBatch, Run
-from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
+from raftlog.raft.consensus.messages import AppendEntriesResponse, RequestVoteResponse
 from raftlog.raft.transport.close_codes import TIMEOUT, WRONG_CLUSTER, WRONG_NODE, WRONG_SECRET
 from raftlog.raft.transport.handshake import RemoteHello
 from raftlog.raft.transport.streams import Target
 from tests.raft.transport.conftest import WAIT, Answers, EchoNode, channel_to, identity, vote
-
-
-def append(size: int) -> AppendEntries:
-    batch = EntryBatch(1, [Run(1, 1, 0)], [b"\3" + bytes(size - 1)])
-    return AppendEntries(1, "a", "b", 0, 0, batch, 0, 0, "")
+from tests.raft.transport.messages import append
 
 
 def test_requests_are_answered_in_order(echo_node: EchoNode) -> None:

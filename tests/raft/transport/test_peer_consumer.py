@@ -22,7 +22,7 @@ from raftlog.raft.transport.project_loop import ProjectLoop
 from raftlog.raft.transport.service import Inbound
 from tests.raft.transport.conftest import WAIT, identity, vote
 from tests.raft.transport.echo_node import EchoService
-from tests.raft.transport.test_peer_channel import append
+from tests.raft.transport.messages import append
 
 
 class Peer:

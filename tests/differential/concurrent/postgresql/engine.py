@@ -25,7 +25,7 @@ from tests.differential.concurrent.postgresql import programs
 from tests.differential.concurrent.postgresql.programs import CLIENTS
 from tests.differential.concurrent.run import Story
 from tests.differential.steps import Step
-from tests.processes.test_orm_postgresql import cluster_of, node_databases, recreate_database
+from tests.processes.postgresql_databases import cluster_of, node_databases, recreate_database
 
 WAITS: Final = "waits"
 # The kind of a difference that docs/compatibility.md lists. tests/backends/postgresql/test_primary.py has one of each.

@@ -1,0 +1,25 @@
+"""Compares the digests of databases of either engine, as `raft digest` does."""
+
+from types import SimpleNamespace
+
+from raftlog.operations.divergence.cluster_digest import report
+from raftlog.operations.divergence.digest import Digest, PinnedReader
+
+
+class Member:
+    """A node's digest of the database as it is now, as `raft digest` sees it. All running hashes are equal."""
+
+    is_done, error = True, ""
+
+    def __init__(self, node_id, connection, request):
+        reader = PinnedReader(connection.table_reader())
+        request.addfinalizer(reader.close)
+        digest = Digest(reader, [], "")
+        digest._hash()
+        digest.state = "done"
+        self.node_id, self.status, self.ask_about_rows = node_id, digest.status(), digest.ask
+        self.hashes = dict.fromkeys(range(100), (0, b"x"))
+
+
+def compared(*members):
+    return report(SimpleNamespace(members=members, voters=["a", "b", "c"], leader_id="a"))

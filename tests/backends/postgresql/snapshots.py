@@ -1,0 +1,37 @@
+"""Makes snapshots of a PostgreSQL test database, sets its applied index, and edits the output of pg_dump."""
+
+import os
+import shutil
+
+from raftlog.apply.metadata.tables import ensure_tables
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.snapshots import make as snapshots
+from tests.backends import postgresql
+
+ALIAS = "replicated"
+CLUSTER = "c" * 32
+
+
+def snapshot_of(path, **keywords):
+    return snapshots.make_snapshot(ALIAS, path, lambda index, term: LogBase(index=index, term=term), **keywords)
+
+
+def stand_at(database, index, cluster_id=CLUSTER):
+    with database.connection.applying():
+        ensure_tables(ALIAS)
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute("UPDATE raftlog_appliedindex SET applied_index = %s, applied_term = 1, cluster_id = %s",
+                    (index, cluster_id))  # fmt: skip
+
+
+def pg_dump_that_edits(script, tmp_path, monkeypatch):
+    """Put a pg_dump on the PATH whose SQL goes through sed."""
+    program = tmp_path / "bin" / "pg_dump"
+    program.parent.mkdir()
+    program.write_text(
+        f"""#!/bin/sh
+        {shutil.which("pg_dump")} "$@" > "$0.out" || exit
+        zcat < "$0.out" | sed '{script}' | gzip"""
+    )
+    program.chmod(0o700)
+    monkeypatch.setenv("PATH", f"{program.parent}{os.pathsep}{os.environ['PATH']}")

@@ -1,0 +1,55 @@
+"""A database whose rows a test can change and compare."""
+
+import sqlite3
+
+import msgspec
+
+from raftlog.apply.transactions.results import ApplyStatus
+from raftlog.apply.transactions.write_set import FORMAT, Inserts, Updates, WriteSet
+from raftlog.backends.sqlite3.apply.applier import TransactionApplier
+from raftlog.backends.sqlite3.inspection.table_reader import TableReader
+from raftlog.operations.divergence.differences import ANSWERS
+
+SCHEMA = """
+CREATE TABLE t (id integer PRIMARY KEY, v text);
+CREATE TABLE pair (x integer, y text, v blob, PRIMARY KEY (x, y)) WITHOUT ROWID;
+CREATE TABLE plain (v);
+"""
+
+
+class Database:
+    """A database that applies inserts and updates of table t."""
+
+    def __init__(self, path):
+        self.raw = sqlite3.connect(path, isolation_level=None)
+        self.raw.execute("PRAGMA journal_mode = WAL")
+        self.raw.executescript(SCHEMA)
+        self.applier = TransactionApplier(self.raw)
+        self.applier.make_tables()
+        self.reader = TableReader("default", path)
+        self.index = 0
+
+    def apply(self, table, rows, *, updates=False):
+        self.index += 1
+        step = Updates(0, [1], rows) if updates else Inserts(0, rows)
+        digest = self.applier.schema.table(table).digest
+        write_set = WriteSet(
+            format=FORMAT,
+            base=self.index - 1,
+            flags=0,
+            tables=[(table, digest)],
+            steps=[step],
+            read_tables=[],
+            read_rows=[],
+        )
+        assert self.applier.apply_and_commit(self.index, write_set).kind is ApplyStatus.APPLIED
+        self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = ?", (self.index,))
+
+    def ask(self, name, arguments):
+        """Answer as a peer does, with encoded messages."""
+        arguments = msgspec.msgpack.decode(msgspec.msgpack.encode(arguments))
+        return msgspec.msgpack.decode(msgspec.msgpack.encode(ANSWERS[name](self.reader, arguments)))
+
+    def close(self):
+        self.reader.close()
+        self.raw.close()

@@ -1,0 +1,53 @@
+"""The parts of a node that a comparison of databases uses."""
+
+import types
+from unittest.mock import MagicMock
+
+from raftlog.apply.held import Watch
+from raftlog.apply.metadata.running_hash import History, Link
+from raftlog.exceptions import NodeUnavailable
+from raftlog.operations.divergence.compare import Comparison
+from raftlog.raft.consensus.configuration import Configuration, Server
+
+A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
+START = 10
+
+
+class Service:
+    """The service of node a. `not_serving` has the reasons for which it was to take no more part."""
+
+    def __init__(self, voters):
+        servers = {node: Server("") for node in voters}
+        raft = types.SimpleNamespace(node_id="a", configuration=Configuration("", servers, tuple(voters)))
+        self.state = types.SimpleNamespace(raft=raft, stop_serving=self.stop_serving)
+        self.not_serving = []
+
+    def stop_serving(self, reason):
+        self.not_serving.append(reason)
+
+    def read_entry(self, index):
+        return None
+
+
+def made(voters, peers, value=A, monkeypatch=None):
+    """Node a with this running hash at index 11. `peers` has the others' answers: node -> (hash at 11, other keys).
+
+    Returns the comparison, and the list of what it reports.
+    """
+    history = History(START, b"0" * 16)
+    history.extend([Link(11, value, b"")], 11)
+    machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default")
+    reported = []
+
+    def ask(peer, name, arguments):
+        if peer not in peers:
+            raise NodeUnavailable(peer)
+        there, changes = peers[peer]
+        values = {START: b"0" * 16, 11: there}
+        at = values.get(arguments["index"])
+        return {"applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
+
+    comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
+    monkeypatch.setattr(comparison, "open_reader", MagicMock)
+    monkeypatch.setattr(comparison, "_diagnoser", lambda reader: Comparison._diagnoser(comparison, None))  # no rows
+    return comparison, reported
