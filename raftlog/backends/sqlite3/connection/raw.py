@@ -1,7 +1,7 @@
 """The raw connection and its cursors, which send every statement through the StatementInterceptor.
 
 Each method of sqlite3.Connection works as on the stock backend or is refused, and none has an effect after Django's
-close(). tests/backends/sqlite3/test_connection.py lists them all, and fails if Python has added one.
+close(). tests/backends/sqlite3/connection/test_raw.py lists them all, and fails if Python has added one.
 """
 
 from __future__ import annotations
