@@ -3,9 +3,12 @@
 import os
 import shutil
 
+import pytest
+
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
+from tests import services
 from tests.backends import postgresql
 
 ALIAS = "replicated"
@@ -35,3 +38,16 @@ def pg_dump_that_edits(script, tmp_path, monkeypatch):
     )
     program.chmod(0o700)
     monkeypatch.setenv("PATH", f"{program.parent}{os.pathsep}{os.environ['PATH']}")
+
+
+@pytest.fixture
+def database(django_db_blocker):
+    services.program("pg_dump")
+    with django_db_blocker.unblock():
+        made = postgresql.Database()
+        try:
+            made.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
+            made.run("INSERT INTO plain VALUES (%s, %s)", "tab\t, newline\n, backslash \\.", "[1, 2]")
+            yield made
+        finally:
+            made.close()

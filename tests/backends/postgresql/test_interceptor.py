@@ -6,7 +6,6 @@ from django.contrib.auth.models import Group, User
 from django.core.management import call_command
 from django.db import DatabaseError, IntegrityError, models, transaction
 
-from raftlog.backends.postgresql.sql.row_text import fields, record
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import Database, connect
 
@@ -21,23 +20,6 @@ def database(django_db_blocker):
             yield made
         finally:
             made.close()
-
-
-@pytest.mark.parametrize(
-    "image",
-    [
-        ("1", "a"),
-        (None, None),
-        ("", "x"),
-        ('q"uo\\te', "(a,b)"),
-        (" ", "\n\t"),
-        ("{1,2}", "é€𝄞"),
-        (None, "a", None),
-        ("",),
-    ],
-)
-def test_a_row_that_was_text_is_the_same_again(image):
-    assert fields(record(image)) == image
 
 
 ENTRIES_OF_STATEMENTS = [

@@ -3,21 +3,12 @@
 Rule: observed effects.
 """
 
-from contextlib import closing
-
 import pytest
 from django.db import DatabaseError, transaction
-from django.test.utils import CaptureQueriesContext
 
-from raftlog.backends.postgresql.execution.upkeep import without_full
-from tests.backends.postgresql import Database
+from tests.backends.postgresql.single_host import database
 
-
-@pytest.fixture
-def database(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Database()) as made:
-        yield made
-        made.assert_equal()
+__all__ = ["database"]  # the fixture
 
 
 def test_comments_of_tracing_tools_change_nothing(database):
@@ -34,37 +25,6 @@ def test_comments_of_tracing_tools_change_nothing(database):
                 database.run("UPDATE worded SET n = 3")
         assert database.run("SELECT * FROM worded, made") == []
     assert database.run("SELECT * FROM worded") == [("a", 3)]
-
-
-def test_several_statements_are_logged_as_they_were_given(database):
-    with CaptureQueriesContext(database.connection) as queries:
-        database.run("SELECT 1; SELECT 2")
-    assert [query["sql"] for query in queries] == ["SELECT 1; SELECT 2"]
-
-
-def test_several_statements_are_one_transaction_with_all_their_results(database):
-    def results(sql, *params):
-        """The rows of each statement, or how many rows it changed."""
-        with database.connection.cursor() as cursor:
-            cursor.execute(sql, params or None)
-            found = [cursor.fetchall() if cursor.description else cursor.rowcount]
-            while cursor.nextset():
-                found.append(cursor.fetchall() if cursor.description else cursor.rowcount)
-            return found
-
-    before = len(database.entries)
-    assert results("SELECT 1; SELECT 2, ';' -- ; SELECT 3") == [[(1,)], [(2, ";")]]
-    with pytest.raises(DatabaseError):
-        results("INSERT INTO worded VALUES ('x', 1); SELECT 1 / 0")
-    assert len(database.entries) == before
-    assert results(
-        "INSERT INTO worded VALUES (%s, 1) RETURNING word; CREATE TABLE made (w text); INSERT INTO made SELECT word "
-        "FROM worded; UPDATE worded SET n = 7", "a;'"
-    ) == [[("a;'",)], -1, 1, 1]  # fmt: skip
-    assert len(database.entries) == before + 1
-    assert results("BEGIN; DELETE FROM made; DELETE FROM worded; COMMIT") == [-1, 1, 1, -1]
-    with transaction.atomic(database.alias):
-        assert results("SET LOCAL raftlog_test.who = 'me'; SELECT current_setting('raftlog_test.who')")[1] == [("me",)]
 
 
 def test_functions_are_replayed_only_where_they_change_the_schema(database):
@@ -200,21 +160,6 @@ def test_a_trigger_may_make_the_table_for_its_rows(database):
             database.run("INSERT INTO measured VALUES (%s, 30)", day)
     found = "SELECT * FROM measured_1 UNION ALL SELECT * FROM measured_2 UNION ALL SELECT * FROM measured_3"
     assert database.run(found) == [(1, 10), (2, 20), (2, 30), (3, 30)]
-
-
-@pytest.mark.parametrize(
-    ("sql", "elsewhere"),
-    [
-        ("VACUUM ANALYZE worded", "VACUUM ANALYZE worded"),
-        ("vacuum full analyze worded", "VACUUM analyze worded"),
-        ("VACUUM (FULL, ANALYZE) worded (n)", "VACUUM (FULL, ANALYZE, FULL false) worded (n)"),
-    ],
-)
-def test_other_hosts_vacuum_without_full(database, sql, elsewhere):
-    assert without_full(sql) == elsewhere
-    before = database.run("SELECT pg_relation_filenode('worded')")
-    database.run(elsewhere)
-    assert database.run("SELECT pg_relation_filenode('worded')") == before
 
 
 @pytest.mark.parametrize(

@@ -6,38 +6,16 @@ Rules: same definitions, the origin's rows. The site's role only owns the databa
 import re
 from contextlib import closing
 
-import psycopg
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.apply.materialized_views import refilling
 from raftlog.exceptions import NotReplicable
 from tests.backends import postgresql
-from tests.backends.postgresql.ordinary_roles import ordinary_cluster
-from tests.differential import compare
-from tests.differential.pictures import of_postgresql
+from tests.backends.postgresql.jobs import ADD_JOB, JOBS, cluster, in_block, on_follower
 
-JOBS = "CREATE TABLE job (id serial PRIMARY KEY, is_done boolean); INSERT INTO job (is_done) VALUES (false), (true)"
+__all__ = ["cluster"]  # the fixture
+
 ALL_TABLES = "SELECT string_agg(tablename, ',') FROM pg_tables WHERE schemaname = 'public'"
-ADD_JOB = "INSERT INTO job (is_done) VALUES (true)"
-
-
-@pytest.fixture
-def cluster(django_db_blocker):
-    with django_db_blocker.unblock(), ordinary_cluster(2) as made:
-        made.hosts[0].run(JOBS)
-        yield made
-        made.assert_equal()
-        assert compare.hosts(*map(of_postgresql, made.admins)) == ""
-
-
-def on_follower(cluster, sql):
-    cluster.hosts[1].catch_up()
-    return cluster.admins[1].execute(sql).fetchall()
-
-
-def in_block(sql):
-    return f"DO $block$ BEGIN {sql}; END $block$"
 
 
 @pytest.mark.parametrize(
@@ -85,41 +63,6 @@ def test_later_steps_of_a_migration_find_the_values_that_the_primary_has_compute
     assert on_follower(cluster, "SELECT count(*) FROM task JOIN job ON uid = job_uid") == [(2,)]
 
 
-@pytest.mark.parametrize(
-    "refresh",
-    [
-        "REFRESH MATERIALIZED VIEW total",
-        "REFRESH MATERIALIZED VIEW CONCURRENTLY total",
-        in_block("REFRESH MATERIALIZED VIEW total"),
-    ],
-)
-def test_a_materialized_view_gets_the_primarys_rows(cluster, refresh):
-    one, other = cluster.hosts
-    one.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n, clock_timestamp()::text AS at FROM job")
-    one.run("CREATE UNIQUE INDEX ON total (n)")
-    assert on_follower(cluster, "TABLE total") == one.run("TABLE total")
-    with transaction.atomic(one.alias):
-        one.run(refresh)
-        other.run(ADD_JOB)
-    assert on_follower(cluster, "TABLE total") == one.run("TABLE total")
-    assert on_follower(cluster, "SELECT n FROM total") == [(2,)]
-
-
-def test_only_a_role_that_may_change_a_materialized_view_can_refill_it(cluster):
-    one, _ = cluster.hosts
-    one.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM job")
-    one.run(f"GRANT SELECT ON total TO {cluster.roles.reader}")
-    cluster.admins[0].execute(f"GRANT CREATE ON SCHEMA raftlog TO {cluster.roles.reader}")
-    reader = postgresql.connect({**one.connection.settings_dict, "USER": cluster.roles.reader})
-    with (
-        closing(reader),
-        pytest.raises(psycopg.errors.InsufficientPrivilege, match="materialized view total"),
-        reader.transaction(),
-        refilling(reader.cursor(), "public.total") as copy,
-    ):
-        copy.write_row([7])
-
-
 def test_a_trigger_that_names_a_partition_after_a_new_key_is_refused(cluster):
     one, _ = cluster.hosts
     one.run(
@@ -136,30 +79,6 @@ def test_a_trigger_that_names_a_partition_after_a_new_key_is_refused(cluster):
     one.run("INSERT INTO job VALUES (70, false)")  # with a given key, the trigger does the same on every host
     one.run("INSERT INTO document VALUES (70)")
     assert on_follower(cluster, "TABLE document_70") == [(70,)]
-
-
-@pytest.mark.parametrize(
-    "sql",
-    [
-        "ALTER TABLE job ADD at timestamptz DEFAULT 'now'",
-        "CREATE TABLE event (day date DEFAULT 'today')",
-        "CREATE TABLE event (at timestamp CHECK (at > 'yesterday'))",
-        "CREATE TABLE event (at timestamptz); CREATE INDEX ON event (at) WHERE at > 'now'",
-        "CREATE VIEW recent AS SELECT * FROM job WHERE clock_timestamp() > timestamptz 'NOW'",
-        "CREATE DOMAIN moment AS timestamptz DEFAULT 'now'",
-        "CREATE FUNCTION since(at timestamptz DEFAULT 'now') RETURNS int LANGUAGE sql AS 'SELECT 1'",
-        in_block("EXECUTE format('CREATE VIEW made AS SELECT %L AS at', now())"),
-    ],
-)
-def test_a_definition_that_would_contain_the_current_time_is_refused(cluster, sql):
-    with pytest.raises(NotReplicable, match="would contain the time at which this statement runs"):
-        cluster.hosts[0].run(sql)
-
-
-def test_a_definition_may_contain_a_given_date_or_the_word_now(cluster):
-    one, _ = cluster.hosts
-    ((today,),) = one.run("SELECT current_date::text")
-    one.run(f"CREATE TABLE event (day date DEFAULT '{today}', word text DEFAULT 'now', at timestamptz DEFAULT now())")
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,8 @@ import psycopg
 import pytest
 from django.db import transaction
 
-from raftlog.backends.postgresql.capture import stack
 from raftlog.backends.postgresql.capture.changes import Capture
-from raftlog.backends.postgresql.capture.stack import EMPTY, Change, ChangeStack
+from raftlog.backends.postgresql.capture.stack import ChangeStack
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, Cluster, Replica, Running, connect, settings
@@ -168,15 +167,3 @@ def test_a_database_in_the_encoding_sql_ascii_is_replicated(django_db_blocker):
         finally:
             for database in (origin, other):
                 admin.execute(f"DROP DATABASE IF EXISTS {database['NAME']} WITH (FORCE)")
-
-
-def test_the_stack_unwinds_across_its_pages(monkeypatch):
-    monkeypatch.setattr(stack, "PAGE_BYTES", 100)
-    changes, found = [Change(f"{height}:7", "I", 1, "", "(x)", "") for height in range(1, 21)], ChangeStack()
-    for change in changes:
-        found.push(change)
-    for height in (20, 19, 12, 3, 1):
-        found.unwind(f"{height}:7")
-        assert list(found) == changes[:height]
-    found.unwind(EMPTY)
-    assert (list(found), found.size) == ([], 0)

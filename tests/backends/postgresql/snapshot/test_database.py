@@ -1,9 +1,7 @@
 """A snapshot of PostgreSQL is the SQL of pg_dump. It is restored in one transaction, under open connections."""
 
-import subprocess
 import threading
 from contextlib import closing
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -11,7 +9,6 @@ from django.db import connections, transaction
 
 from raftlog.apply.administration import administration_of
 from raftlog.backends.postgresql.snapshot import database as module
-from raftlog.backends.postgresql.snapshot import pg_dump
 from raftlog.client.node_log import log_for
 from raftlog.exceptions import SnapshotError
 from raftlog.exceptions.database import TransactionConflict
@@ -25,21 +22,10 @@ from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
 from tests.backends import postgresql
 from tests.backends.comparison import Member, compared
-from tests.backends.postgresql.snapshots import ALIAS, CLUSTER, pg_dump_that_edits, snapshot_of, stand_at
+from tests.backends.postgresql.snapshots import ALIAS, CLUSTER, database, pg_dump_that_edits, snapshot_of, stand_at
 from tests.operations.backup.file_modes import mode_of, no_umask
 
-
-@pytest.fixture
-def database(django_db_blocker):
-    services.program("pg_dump")
-    with django_db_blocker.unblock():
-        made = postgresql.Database()
-        try:
-            made.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
-            made.run("INSERT INTO plain VALUES (%s, %s)", "tab\t, newline\n, backslash \\.", "[1, 2]")
-            yield made
-        finally:
-            made.close()
+__all__ = ["database"]  # the fixture
 
 
 def names(database):
@@ -226,15 +212,6 @@ def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monk
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 
 
-def test_a_missing_program_is_named_with_the_package_that_has_it(database, tmp_path, monkeypatch):
-    stand_at(database, 7)
-    monkeypatch.setattr(pg_dump.shutil, "which", lambda name: None)
-    with pytest.raises(SnapshotError, match=r"pg_dump is not installed.*postgresql-client"):
-        snapshot_of(tmp_path / "snapshot")
-    assert list(tmp_path.iterdir()) == []
-    assert snapshots.make_durable(ALIAS) == 7
-
-
 def test_an_installation_leaves_the_other_databases_of_the_server_alone(database, tmp_path):
     """Another database holds a lock on a catalog that all share, as it does while it is analyzed."""
     snapshot_of(tmp_path / "snapshot")
@@ -380,20 +357,3 @@ def test_a_dump_is_private_whatever_the_umask(database, tmp_path):
         module.dump(ALIAS, tmp_path / "dump")
     assert (tmp_path / "dump").stat().st_size > 0
     assert mode_of(tmp_path / "dump") == 0o600
-
-
-def test_the_arguments_of_pg_dump_have_no_secret(database, tmp_path, monkeypatch):
-    """Every user of the host can read them in the list of processes."""
-    parameters, start, seen = pg_dump.connection_parameters, subprocess.Popen, []
-
-    def watched(arguments, *, env, **options):
-        service_file = Path(env["PGSERVICEFILE"])
-        seen.append(
-            ("sesame" in str(arguments), "sslpassword=sesame" in service_file.read_text(), mode_of(service_file))
-        )
-        return start(arguments, env=env, **options)
-
-    monkeypatch.setattr(pg_dump, "connection_parameters", lambda alias: parameters(alias) | {"sslpassword": "sesame"})
-    monkeypatch.setattr(subprocess, "Popen", watched)
-    module.dump(ALIAS, tmp_path / "dump")
-    assert seen == [(False, True, 0o600)]

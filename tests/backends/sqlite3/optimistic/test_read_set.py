@@ -12,43 +12,14 @@ from django.db import transaction
 
 from raftlog.apply.transactions.table_schema import MANY_VALUES
 from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS
-from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.backends.sqlite3.sql.statements import describe
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import TransactionConflict
-from tests.backends.cluster import Cluster
+from tests.backends.sqlite3.people import INSERT, hosts
 
-TABLES = (
-    'CREATE TABLE "user" (id integer PRIMARY KEY, "username" varchar(150) NOT NULL UNIQUE, "age" integer, '
-    '"mail" varchar(9) COLLATE NOCASE UNIQUE, "team_id" bigint)',
-    'CREATE INDEX "user_team" ON "user" ("team_id")',
-    'CREATE TABLE "person" (id integer PRIMARY KEY, "name" varchar(150) NOT NULL UNIQUE, "team_id" bigint, '
-    '"score" real UNIQUE, "age" integer)',
-    'CREATE INDEX "person_team" ON "person" ("team_id", "age")',
-    'CREATE INDEX "person_old" ON "person" ("age") WHERE "age" > 60',
-)
-INSERT = 'INSERT INTO "person" ("id", "name", "team_id", "age") VALUES (%s, %s, %s, %s)'
+__all__ = ["hosts"]  # the fixture
+
 BY_NAME = 'SELECT "person"."id" FROM "person" WHERE "person"."name" = %s LIMIT 21'
 BY_TEAM = 'SELECT "person"."id", "person"."age" FROM "person" WHERE "person"."team_id" = %s ORDER BY "person"."id" ASC'
-
-
-@pytest.fixture
-def hosts(tmp_path, django_db_blocker):
-    with django_db_blocker.unblock():
-        cluster = Cluster(tmp_path, 2)
-        try:
-            first = cluster.hosts[0]
-            for statement in TABLES:
-                first.run(statement)
-            for number, name, team in ((1, "ann", 7), (2, "bob", 8)):
-                first.run(INSERT, number, name, team, 30)
-            for host in cluster.hosts:
-                host.catch_up()
-                host.connection.ensure_connection()
-            yield cluster.hosts
-            cluster.assert_equal()
-        finally:
-            cluster.close()
 
 
 def commits_after(hosts, read, write, other):
@@ -107,78 +78,6 @@ def test_an_entry_of_many_rows_marks_all_values(hosts):
         one.connection.commit()
     one.connection.rollback()
     assert commits_after(hosts, (BY_NAME, "nobody"), NEW, (INSERT, 3, "dora", 9, 1))
-
-
-def test_lookups_begin_an_index_and_compare_by_value(hosts):
-    schema = Schema(hosts[0].raw)
-    # real and partial are left out, as is a table with a collation
-    assert [lookup.columns for lookup in schema.table("person").lookups] == [("name",), ("team_id",)]
-    assert [lookup.columns for lookup in schema.table("user").lookups] == [("team_id",)]
-
-
-def keys_read(host, sql, parameters):
-    """Return the keys of `person` that certify a statement, or None if the whole table does."""
-    found = host.connection.local_transaction.dependencies.read_set.read_by(describe(sql), parameters)
-    return None if found is None or found.tables else [key for _, key in found.rows if key != MANY_VALUES]
-
-
-NAME, TEAM = '"person"."name"', '"person"."team_id"'
-
-
-@pytest.mark.parametrize(
-    ("where", "parameters", "keys"),
-    [
-        (f"{NAME} = ?", ["a"], [("name", "a")]),
-        (f"({NAME} = ?)", ["a"], [("name", "a")]),
-        (f'({NAME} = ? AND NOT ("person"."id" = ?))', ["a", 3], [("name", "a")]),
-        (
-            f'("person"."age" > ? AND {TEAM} IN (?, ?) AND {NAME} IS NOT NULL)',
-            [1, 7, 8],
-            [("team_id", 7), ("team_id", 8)],
-        ),
-        (f'("person"."id" = ? AND {NAME} = ?)', [4, "a"], [(4,)]),
-        (f'("person"."id" = ? AND {NAME} = ?)', ["4", "a"], [("name", "a")]),
-        (f"({NAME} = ? OR {TEAM} = ?)", ["a", 7], [("name", "a"), ("team_id", 7)]),
-        (f"{NAME} = ? AND {TEAM} = (SELECT 1)", ["a"], [("name", "a")]),
-        (f"{TEAM} = ? AND {NAME} = ?", [7, "a"], [("name", "a")]),
-        (f"age BETWEEN ? AND ? AND {TEAM} = ?", [1, 2, 7], [("team_id", 7)]),
-        # what SQLite would compare otherwise than by value, or does not ask for a value of the row
-        (f"{NAME} = ?", [3], None),
-        (f"{NAME} = ?", [None], None),
-        (f"{TEAM} = ?", ["7"], None),
-        (f"{TEAM} = ?", [True], None),
-        (f"NOT ({NAME} = ?)", ["a"], None),
-        (f"NOT ({NAME} = ? AND {TEAM} = ?)", ["a", 7], None),
-        (f'({NAME} = ? OR "person"."age" = ?)', ["a", 7], None),
-        (f"{NAME} = ? OR age AND {TEAM} > ?", ["a", 7], None),
-        (f"age BETWEEN 1 AND {TEAM} = ?", [7], None),
-        (f"CASE WHEN age AND {TEAM} = ? AND age THEN 0 ELSE 1 END", [7], None),
-        (f"CASE WHEN end AND {TEAM} = ? AND age THEN 0 ELSE 1 END", [7], None),
-        (f"CASE WHEN age THEN 1 END OR CASE WHEN age THEN 1 END AND {TEAM} = ?", [7], None),
-        (f"{TEAM} = ? AND offset = 1 OR age", [7], None),
-        (f"(SELECT count(*) = 0 WHERE age AND {TEAM} = ?)", [7], None),
-        (f"{TEAM} = ? IS FALSE", [7], None),
-        (f"{TEAM} = ?2 AND age = ?1", [7, 8], None),
-        (f"age = :a AND {TEAM} = ?", [7, 8], None),
-        (f"{TEAM} = ? AND age IN person", [7], None),
-        (f'{TEAM} = ? AND age = (SELECT max(age) FROM "person" U0)', [7], None),
-        (f'{TEAM} = ? AND age = (SELECT max(age) FROM "person")', [7], None),
-        (f"{TEAM} = ? AND age = (SELECT max(age) FROM person)", [7], None),
-        (f'{TEAM} = ? UNION SELECT 1 FROM "person"', [7], None),
-        (f"{NAME} LIKE ? ESCAPE '\\'", ["a"], None),
-        (f"{NAME} = ? COLLATE NOCASE", ["a"], None),
-        ('"person"."score" = ?', [1.0], None),
-        ('"person"."age" = ?', [61], None),
-        (f'{NAME} = "person"."mail"', [], None),
-    ],
-)
-def test_a_condition_names_its_values_if_sqlite_compares_by_value(hosts, where, parameters, keys):
-    assert keys_read(hosts[0], f'SELECT "person"."id" FROM "person" WHERE {where}', parameters) == keys
-
-
-def test_parameters_before_the_condition_are_counted(hosts):
-    sql = f'UPDATE "person" SET "age" = ?, "score" = ? WHERE ({TEAM} = ? AND "person"."age" > ?)'
-    assert keys_read(hosts[0], sql, [1, 2.0, 7, 5]) == [("team_id", 7)]
 
 
 @pytest.fixture
