@@ -21,7 +21,7 @@ class Host:
     is_inline = False
     timeout = 10.0
 
-    def __init__(self, cluster: Cluster, name: str, path, **options) -> None:
+    def __init__(self, cluster: SQLiteBackendCluster, name: str, path, **options) -> None:
         self.cluster = cluster
         self.name = name
         use_log(name, self)
@@ -90,7 +90,7 @@ class Host:
         del connections.databases[self.name]
 
 
-class Cluster:
+class SQLiteBackendCluster:
     """The shared log and its hosts. assert_equal() lets all hosts catch up, and compares them."""
 
     def __init__(self, directory, count: int, **options) -> None:

@@ -26,9 +26,9 @@ def make_hosts(request, tmp_path, django_db_blocker):
 
     def make(postgresql_isolation="serializable"):
         if request.param == "sqlite3":
-            cluster = sqlite.Cluster(tmp_path, 2)
+            cluster = sqlite.SQLiteBackendCluster(tmp_path, 2)
         else:
-            cluster = postgresql.Cluster(2, isolation=postgresql_isolation)
+            cluster = postgresql.PostgreSQLBackendCluster(2, isolation=postgresql_isolation)
         clusters.append(cluster)
         first, second = cluster.hosts
         with first.connection.schema_editor() as editor:

@@ -33,9 +33,9 @@ COMPUTED = {
 def cluster(request, django_db_blocker, tmp_path_factory):
     with django_db_blocker.unblock():
         if request.param == "sqlite":
-            made = sqlite.Cluster(tmp_path_factory.mktemp("schema"), 2)
+            made = sqlite.SQLiteBackendCluster(tmp_path_factory.mktemp("schema"), 2)
         else:
-            made = postgresql.Cluster(2)
+            made = postgresql.PostgreSQLBackendCluster(2)
         try:
             made.vendor = request.param
             yield made

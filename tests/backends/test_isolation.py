@@ -11,7 +11,7 @@ import pytest
 
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends import postgresql
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.waiting import wait_until
 
 # PostgreSQL's REPEATABLE READ is snapshot isolation. SQLite is always serializable.
@@ -107,8 +107,8 @@ def level(engine_and_level):
 def make_cluster(engine_and_level, tmp_path):
     engine, level = engine_and_level
     if engine == "sqlite":
-        return lambda: Cluster(tmp_path, 3)
-    return lambda: postgresql.Cluster(3, isolation=level)
+        return lambda: SQLiteBackendCluster(tmp_path, 3)
+    return lambda: postgresql.PostgreSQLBackendCluster(3, isolation=level)
 
 
 @pytest.fixture

@@ -58,7 +58,11 @@ class Thing(models.Model):
 def hosts(request, django_db_blocker, tmp_path_factory):
     with django_db_blocker.unblock():
         is_sqlite = request.param == "sqlite"
-        made = sqlite.Cluster(tmp_path_factory.mktemp("large"), 2) if is_sqlite else postgresql.Cluster(2)
+        made = (
+            sqlite.SQLiteBackendCluster(tmp_path_factory.mktemp("large"), 2)
+            if is_sqlite
+            else postgresql.PostgreSQLBackendCluster(2)
+        )
         with contextlib.closing(made):
             made.is_sqlite = is_sqlite
             yield made

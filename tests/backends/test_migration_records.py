@@ -23,7 +23,11 @@ class Migration(migrations.Migration):
 @pytest.fixture(params=["sqlite", "postgresql"])
 def cluster(request, django_db_blocker, tmp_path):
     with django_db_blocker.unblock():
-        made = sqlite.Cluster(tmp_path, 2) if request.param == "sqlite" else postgresql.Cluster(2)
+        made = (
+            sqlite.SQLiteBackendCluster(tmp_path, 2)
+            if request.param == "sqlite"
+            else postgresql.PostgreSQLBackendCluster(2)
+        )
         try:
             yield made
         finally:

@@ -3,7 +3,7 @@
 import pytest
 from django.db import models
 
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import SCHEMA
 
 
@@ -23,7 +23,7 @@ class Thing(models.Model):
 @pytest.fixture
 def cluster(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(tmp_path, 3)
+        made = SQLiteBackendCluster(tmp_path, 3)
         with made.hosts[0].connection.schema_editor() as editor:
             editor.create_model(Thing)
         with made.hosts[0].connection.cursor() as cursor:

@@ -88,7 +88,11 @@ class Note(Base):
 
 @contextmanager
 def two_hosts(engine, directory):
-    cluster = sqlite.Cluster(directory, 2) if engine == "sqlite3" else postgresql.Cluster(2, isolation="serializable")
+    cluster = (
+        sqlite.SQLiteBackendCluster(directory, 2)
+        if engine == "sqlite3"
+        else postgresql.PostgreSQLBackendCluster(2, isolation="serializable")
+    )
     with closing(cluster):
         one, two = cluster.hosts
         if engine == "postgresql":

@@ -12,7 +12,7 @@ from django.test import override_settings
 
 from raftlog.checks import check_migrations
 from raftlog.conf import load_settings
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 
 TWO_NODES = {"NODE_ID": "a", "MEMBERS": {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}}
 FIRST = """
@@ -58,7 +58,7 @@ def write(tmp_path, monkeypatch, django_db_blocker):
     (directory / "__init__.py").touch()
     with (
         django_db_blocker.unblock(),
-        closing(Cluster(tmp_path, 1)) as cluster,
+        closing(SQLiteBackendCluster(tmp_path, 1)) as cluster,
         override_settings(
             INSTALLED_APPS=[*settings.INSTALLED_APPS, "bazaar"], RAFTLOG=TWO_NODES | {"DATABASE": cluster.hosts[0].name}
         ),

@@ -49,7 +49,11 @@ class Hosts:
 @pytest.fixture(params=["sqlite", "postgresql"])
 def hosts(request, tmp_path, django_db_blocker, monkeypatch):
     with django_db_blocker.unblock():
-        made = sqlite_cluster.Cluster(tmp_path, 2) if request.param == "sqlite" else postgresql.Cluster(2)
+        made = (
+            sqlite_cluster.SQLiteBackendCluster(tmp_path, 2)
+            if request.param == "sqlite"
+            else postgresql.PostgreSQLBackendCluster(2)
+        )
         try:
             with made.hosts[0].connection.schema_editor() as editor:
                 editor.create_model(Thing)

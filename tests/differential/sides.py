@@ -171,7 +171,11 @@ class Raftlog(Side):
 
     def __init__(self, engine: str, directory: Path, hosts: int) -> None:
         self.engine = engine
-        made = sqlite_cluster.Cluster(directory, hosts, **OPTIONS) if engine == "sqlite3" else postgresql.Cluster(hosts)
+        made = (
+            sqlite_cluster.SQLiteBackendCluster(directory, hosts, **OPTIONS)
+            if engine == "sqlite3"
+            else postgresql.PostgreSQLBackendCluster(hosts)
+        )
         self.cluster = made
         super().__init__([host.name for host in made.hosts])
         self._second_connections = []

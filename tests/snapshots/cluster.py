@@ -100,7 +100,7 @@ class SnapshotMachine(RecordingMachine):
         return header
 
 
-class SnapshotCluster(server_cluster.Cluster):
+class SnapshotCluster(server_cluster.ServerCluster):
     """Each node serves and pulls snapshots, and compacts its log when compact() is called."""
 
     def __init__(self, count, directory):

@@ -40,7 +40,7 @@ class Node:
         self.is_running, self.process.returncode, self.said = False, code, said
 
 
-class Cluster:
+class FakeProcessCluster:
     """Stands for a ProcessCluster. Node a always leads."""
 
     def __init__(self, names):
@@ -137,7 +137,7 @@ def now(monkeypatch):
 
 @pytest.fixture
 def world(now):
-    cluster, recorder = Cluster("abcde"), Recorder()
+    cluster, recorder = FakeProcessCluster("abcde"), Recorder()
     nemesis = Nemesis(cluster, network=recorder, disks=recorder, machines=recorder, clients=recorder, seed=1)
     return cluster, recorder, nemesis
 

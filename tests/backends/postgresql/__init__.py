@@ -213,7 +213,7 @@ class Host(Running):
     is_inline = False
     timeout = 10.0
 
-    def __init__(self, cluster: Cluster, number: int, tables: str, **options) -> None:
+    def __init__(self, cluster: PostgreSQLBackendCluster, number: int, tables: str, **options) -> None:
         self.cluster = cluster
         self.name = self.node_id = f"pghost{number}"
         database = settings(number, tables, **options)
@@ -271,7 +271,7 @@ class Host(Running):
         self.replica.close()
 
 
-class Cluster:
+class PostgreSQLBackendCluster:
     """The shared log and its hosts, of which the first is the primary until elect()."""
 
     def __init__(self, count: int, tables: str = "", **options) -> None:

@@ -40,13 +40,13 @@ def ordinary_roles(count):
 
 @contextmanager
 def ordinary_cluster(count):
-    """Yield a Cluster on such databases. `roles` has the roles' names, and `admins` a superuser's connections."""
+    """Yield a cluster on such databases. `roles` has the roles' names, and `admins` a superuser's connections."""
     replica = postgresql.Replica
     with (
         ordinary_roles(count) as (names, databases, admins),
         patch.object(postgresql, "settings", lambda number, tables: databases[number]),
         patch.object(postgresql, "Replica", lambda database: replica(database | {"USER": names.node})),
-        closing(postgresql.Cluster(count)) as cluster,
+        closing(postgresql.PostgreSQLBackendCluster(count)) as cluster,
     ):
         cluster.roles, cluster.admins = names, admins
         for host in cluster.hosts:

@@ -13,7 +13,7 @@ from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.exceptions import ApplyStopped
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.divergence.differences import remainders
-from tests.backends.postgresql import SCHEMA, Cluster, Running, connect, parameter_privileges_locked
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Running, connect, parameter_privileges_locked
 from tests.waiting import wait_until
 
 
@@ -21,7 +21,7 @@ from tests.waiting import wait_until
 def host(django_db_blocker):
     """One host whose log never applies. The test applies, as the node's state-machine thread would."""
     with django_db_blocker.unblock():
-        cluster = Cluster(1, SCHEMA)
+        cluster = PostgreSQLBackendCluster(1, SCHEMA)
         try:
             cluster.hosts[0].run("INSERT INTO worded VALUES ('a', 1), ('b', 1)")
             yield cluster.hosts[0]

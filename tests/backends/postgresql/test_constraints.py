@@ -149,7 +149,7 @@ def test_changes_from_two_hosts_are_accepted_only_if_one_server_accepts_them_in_
     major, schema, *statements = CASES[name]
     require(major)
     with (
-        closing(postgresql.Cluster(2, schema)) as cluster,
+        closing(postgresql.PostgreSQLBackendCluster(2, schema)) as cluster,
         postgresql.connect(postgresql.settings(2, schema)) as stock,
     ):
         for host, sql in zip(cluster.hosts, statements, strict=True):

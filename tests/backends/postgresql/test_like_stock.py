@@ -7,7 +7,7 @@ import pytest
 from django.db import DatabaseError
 
 from raftlog.exceptions.database import NotReplicable
-from tests.backends.postgresql import Cluster, connect, settings
+from tests.backends.postgresql import PostgreSQLBackendCluster, connect, settings
 
 TABLES = "CREATE TABLE note (id serial PRIMARY KEY)"
 ADD = "INSERT INTO note DEFAULT VALUES RETURNING id"
@@ -118,7 +118,11 @@ def outcome(cursor, sql):
 
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_script_ends_as_on_the_stock_backend(django_db_blocker, name):
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as cluster, connect(settings(2, TABLES)) as stock:
+    with (
+        django_db_blocker.unblock(),
+        closing(PostgreSQLBackendCluster(2, TABLES)) as cluster,
+        connect(settings(2, TABLES)) as stock,
+    ):
         follower = cluster.hosts[1].connection
         for sql in SCRIPTS[name]:
             with follower.cursor() as cursor:
@@ -134,7 +138,7 @@ def test_a_trigger_of_copy_may_refresh_a_view_but_not_change_the_schema(django_d
         with follower.connection.cursor() as cursor, cursor.copy("COPY note FROM STDIN") as rows:
             rows.write_row([row])
 
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as cluster:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, TABLES)) as cluster:
         follower = cluster.hosts[1]
         follower.run("CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM note")
         follower.run(trigger("REFRESH MATERIALIZED VIEW total; IF 2 IN (TABLE note) THEN CREATE TABLE t (); END IF"))

@@ -9,7 +9,7 @@ from django.db import DataError, IntegrityError, OperationalError, ProgrammingEr
 
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import decode_write_set
-from tests.backends.postgresql import Cluster
+from tests.backends.postgresql import PostgreSQLBackendCluster
 
 TABLES = """
 CREATE TABLE herb (
@@ -46,7 +46,7 @@ class Herb(models.Model):
 @pytest.fixture
 def cluster(django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(2, TABLES)
+        made = PostgreSQLBackendCluster(2, TABLES)
         try:
             yield made
         finally:

@@ -6,7 +6,7 @@ import pytest
 from django.db import InternalError, ProgrammingError, transaction
 from django.test.utils import CaptureQueriesContext
 
-from tests.backends.postgresql import SCHEMA, Cluster, connect
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 
 INSERT = "INSERT INTO worded VALUES ('a', 1)"
 TABLES = f"{SCHEMA}; CREATE FUNCTION fill() RETURNS void LANGUAGE sql AS $$ {INSERT} $$"
@@ -14,7 +14,7 @@ TABLES = f"{SCHEMA}; CREATE FUNCTION fill() RETURNS void LANGUAGE sql AS $$ {INS
 
 @pytest.fixture
 def cluster(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as made:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, TABLES)) as made:
         yield made
         made.assert_equal()
 

@@ -7,7 +7,7 @@ from django.db import transaction
 
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql import large_statements
-from tests.backends.postgresql import SCHEMA, Cluster, connect, settings
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, settings
 
 WRITE = "INSERT INTO plain (a) VALUES ('permanent')"
 STATE = """
@@ -72,7 +72,7 @@ SCRIPTS = {
 
 @pytest.fixture
 def database(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, SCHEMA)) as cluster:
         follower = cluster.hosts[1]
         follower.entries, follower.assert_equal = cluster.entries, cluster.assert_equal
         yield follower

@@ -11,7 +11,7 @@ from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.client.retry import retry_on_conflict
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends import postgresql
-from tests.backends.postgresql import SCHEMA, Cluster, connect
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 from tests.backends.things import Thing, things
 
 
@@ -27,7 +27,7 @@ class Parcel(models.Model):
 @pytest.fixture
 def cluster(request, django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(getattr(request, "param", 2), SCHEMA, isolation="serializable")
+        made = PostgreSQLBackendCluster(getattr(request, "param", 2), SCHEMA, isolation="serializable")
         try:
             with made.hosts[0].connection.schema_editor() as editor:
                 editor.create_model(Thing)
@@ -138,7 +138,7 @@ def test_random_transactions_leave_equal_rows_on_all_hosts(django_db_blocker, se
     rng = random.Random(seed)
     committed = 0
     with django_db_blocker.unblock():
-        cluster = Cluster(3, SCHEMA, isolation=isolation)
+        cluster = PostgreSQLBackendCluster(3, SCHEMA, isolation=isolation)
         try:
             for _ in range(40):
                 host = rng.choice(cluster.hosts)

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from tests.backends.postgresql import Cluster
+from tests.backends.postgresql import PostgreSQLBackendCluster
 
 SCHEMA = """
 CREATE TABLE note (
@@ -38,7 +38,7 @@ def answers(raw, index, sql):
 
 
 def test_what_postgresql_derives_from_rows_follows_them_on_each_host(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, SCHEMA)) as cluster:
         one, other = cluster.hosts
         for statement in MADE:
             one.run(statement)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 
 TABLES = (
     'CREATE TABLE "user" (id integer PRIMARY KEY, "username" varchar(150) NOT NULL UNIQUE, "age" integer, '
@@ -19,7 +19,7 @@ INSERT = 'INSERT INTO "person" ("id", "name", "team_id", "age") VALUES (%s, %s, 
 @pytest.fixture
 def hosts(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        cluster = Cluster(tmp_path, 2)
+        cluster = SQLiteBackendCluster(tmp_path, 2)
         try:
             first = cluster.hosts[0]
             for statement in TABLES:

@@ -13,7 +13,7 @@ from django.db import models, transaction
 
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import SCHEMA, end_with
 
 
@@ -33,7 +33,7 @@ class Row(models.Model):
 @pytest.fixture
 def cluster(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(tmp_path, 2)
+        made = SQLiteBackendCluster(tmp_path, 2)
         with made.hosts[0].connection.cursor() as cursor:
             cursor.executescript(SCHEMA)
         made.hosts[0].run("INSERT INTO parent (id, name, rank) VALUES (1, 'a', 1)")

@@ -9,7 +9,7 @@ from django.db import ProgrammingError, connections, transaction
 from django.db.backends.signals import connection_created
 
 from raftlog.backends.sqlite3 import idle_pool
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import SCHEMA, contents
 from tests.backends.sqlite3.files import replace
 
@@ -17,7 +17,7 @@ from tests.backends.sqlite3.files import replace
 @pytest.fixture
 def hosts(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        cluster = Cluster(tmp_path, 2)
+        cluster = SQLiteBackendCluster(tmp_path, 2)
         with cluster.hosts[0].connection.cursor() as cursor:
             cursor.executescript(SCHEMA)
         cluster.assert_equal()

@@ -13,7 +13,7 @@ def primary(node_id):
     return node_id and {"node_id": node_id, "epoch": 5, "address": ""}
 
 
-class Cluster:
+class ScriptedCluster:
     """Node a leads until the first refresh(), and then b. Each refresh() reports the next of `primaries`."""
 
     def __init__(self, primaries):
@@ -28,14 +28,14 @@ class Cluster:
 
 @pytest.mark.parametrize("primaries", [[None], ["a", "a", "b"]])
 def test_a_transfer_waits_for_the_primary_if_there_is_one(primaries, monkeypatch):
-    cluster = Cluster(list(primaries))
+    cluster = ScriptedCluster(list(primaries))
     monkeypatch.setattr(transfer, "Cluster", lambda settings: cluster)
     transfer.run({"node_id": "b", "timeout": 30}, Mock())
     assert cluster.primaries == []
 
 
 def test_a_transfer_that_times_out_names_the_primary(monkeypatch):
-    monkeypatch.setattr(transfer, "Cluster", lambda settings: Cluster(["a"] * 100))
+    monkeypatch.setattr(transfer, "Cluster", lambda settings: ScriptedCluster(["a"] * 100))
     with pytest.raises(CommandError, match=r"b leads, but a is still the primary after 0\.5 s"):
         transfer.run({"node_id": "b", "timeout": 0.5}, Mock())
 

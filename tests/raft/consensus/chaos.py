@@ -18,7 +18,7 @@ from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import Cluster, Disk, command
+from tests.raft.consensus.cluster import ConsensusCluster, Disk, command
 from tests.raft.consensus.invariants import last_agreement
 
 # So small that a few short commands reach each limit.
@@ -36,7 +36,7 @@ PARTS = 3
 RESTORED = 4
 
 
-class Chaos(Cluster):
+class Chaos(ConsensusCluster):
     """A cluster in which chance decides when a disk writes and a message arrives."""
 
     def __init__(self, *node_ids: str, seed: int) -> None:

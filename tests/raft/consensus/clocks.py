@@ -1,6 +1,6 @@
 """Clusters whose servers have wall clocks that a test can set."""
 
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 SECOND = 1_000_000
 HOUR = 3_600 * SECOND
@@ -10,7 +10,7 @@ EPOCH = 1_700_000_000 * SECOND
 
 def with_clocks(errors, cluster=None):
     """A cluster whose servers' clocks are wrong by these microseconds."""
-    cluster = cluster or Cluster(*errors, formed=True)
+    cluster = cluster or ConsensusCluster(*errors, formed=True)
     for node_id, error in errors.items():
         set_clock(cluster, node_id, error)
     return cluster

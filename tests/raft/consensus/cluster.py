@@ -46,7 +46,7 @@ class Disk:
         self.hard_state = HardState()
         self.base = NO_BASE
         self.batches: list[EntryBatch] = []
-        # Only Cluster.apply() and Cluster.pull() raise it: tests without a database begin at 0 after a restart.
+        # Only the cluster's apply() and pull() raise it: tests without a database begin at 0 after a restart.
         self.database = 0
 
     @property
@@ -105,7 +105,7 @@ class Disk:
         )
 
 
-class Cluster:
+class ConsensusCluster:
     """Servers by id. `cut(a, b)` drops messages from a to b.
 
     With `formed`, entry 1 is the configuration, of term 1. The first leader adds a no-op as entry 2, of term 2. So a
@@ -339,7 +339,7 @@ def target(*voters, learners=(), address="{}:1"):
 
 
 def cluster_of(*node_ids, leader="a", learners=(), **settings):
-    cluster = Cluster(*node_ids, formed=True, learners=learners, settings=RaftSettings(**settings))
+    cluster = ConsensusCluster(*node_ids, formed=True, learners=learners, settings=RaftSettings(**settings))
     cluster.elect(leader)
     return cluster
 
@@ -358,7 +358,7 @@ def change(cluster, wanted, based_on=None):
 
 
 def with_priorities(priorities, **others):
-    cluster = Cluster(*priorities, formed=True, **others)
+    cluster = ConsensusCluster(*priorities, formed=True, **others)
     configuration = cluster.rafts["a"].configuration
     servers = {
         node_id: msgspec.structs.replace(server, priority=priorities.get(node_id, 0))
@@ -372,7 +372,7 @@ def with_priorities(priorities, **others):
     return cluster
 
 
-def pulled(cluster: Cluster, node_id: str = "c") -> LogBase:
+def pulled(cluster: ConsensusCluster, node_id: str = "c") -> LogBase:
     """The server has pulled the snapshot that it needs, and restores it."""
     wanted = cluster.rafts[node_id].wanted_snapshot
     assert wanted is not None

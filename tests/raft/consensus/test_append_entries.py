@@ -10,13 +10,13 @@ from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse
 from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster, cluster_of, command
+from tests.raft.consensus.cluster import ConsensusCluster, cluster_of, command
 from tests.raft.consensus.messages import acknowledgement, append_entries
 
 
 def leading(**arguments):
     """a leads b and c in term 2. Entries 1 (configuration) and 2 (a's no-op) are committed, so 3 comes next."""
-    cluster = Cluster("a", "b", "c", formed=True, **arguments)
+    cluster = ConsensusCluster("a", "b", "c", formed=True, **arguments)
     cluster.elect("a")
     cluster.sent.clear()
     return cluster

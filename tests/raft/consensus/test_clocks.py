@@ -6,7 +6,7 @@ from raftlog.raft.consensus import clocks
 from raftlog.raft.consensus.clocks import MAX_CLOCK_ERROR, describe_clock_error, learn_clock
 from raftlog.raft.consensus.events import ClockJudged, TransferStarted
 from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
-from tests.raft.consensus.cluster import SETTINGS, Cluster, with_priorities
+from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster, with_priorities
 
 STABILIZATION = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
@@ -155,7 +155,7 @@ def test_small_differences_of_clocks_change_no_leader():
 
 
 def test_a_server_whose_host_states_no_clock_sends_none():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     leader = cluster.elect("a")
     assert clocks.own_clock(leader) == 0
     assert leader.leadership.clocks == {}

@@ -11,13 +11,13 @@ from raftlog.raft.consensus.messages import AppendEntries, InstallSnapshot, Inst
 from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster, pulled
+from tests.raft.consensus.cluster import ConsensusCluster, pulled
 from tests.raft.consensus.messages import acknowledgement
 
 
-def left_behind(*, entries: int = 8, settings: RaftSettings | None = None) -> Cluster:
+def left_behind(*, entries: int = 8, settings: RaftSettings | None = None) -> ConsensusCluster:
     """c was away while the leader a wrote and compacted. Now it is back, and has an offer."""
-    cluster = Cluster("a", "b", "c", formed=True, settings=settings or RaftSettings())
+    cluster = ConsensusCluster("a", "b", "c", formed=True, settings=settings or RaftSettings())
     cluster.elect("a")
     cluster.settle()
     cluster.partition("ab", "c")
@@ -32,7 +32,7 @@ def left_behind(*, entries: int = 8, settings: RaftSettings | None = None) -> Cl
     return cluster
 
 
-def sent(cluster: Cluster, kind: type, sender: str, recipient: str) -> list:
+def sent(cluster: ConsensusCluster, kind: type, sender: str, recipient: str) -> list:
     found = [m for m in cluster.sent if isinstance(m, kind)]
     return [m for m in found if (m.sender, m.recipient) == (sender, recipient)]
 
@@ -172,7 +172,7 @@ def test_the_log_is_not_held_for_a_follower_without_progress():
 
 
 def test_a_log_is_never_compacted_past_its_own_database():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one", "two")
     cluster.settle()
@@ -189,7 +189,7 @@ def test_a_log_is_never_compacted_past_its_own_database():
 def test_restoring_keeps_the_entries_that_follow_in_a_log_that_has_the_last_one():
     """§7: "If existing log entry has same index and term as snapshot's last included entry, retain log entries
     following it and reply"."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one", "two", "three")
     cluster.settle()
@@ -203,7 +203,7 @@ def test_restoring_keeps_the_entries_that_follow_in_a_log_that_has_the_last_one(
 
 def test_restoring_discards_a_log_that_has_another_entry_there():
     """§7: "Discard the entire log" otherwise. Here an older leader left entries, also beyond the snapshot."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("c")
     cluster.settle()
     cluster.partition("ab", "c")
@@ -271,7 +271,7 @@ def test_a_restored_server_follows_no_leader_of_before_the_snapshot_was_committe
 
 def test_nothing_is_applied_between_restoring_and_the_snapshot():
     """Else the snapshot would set the database back, if the log was kept and has later entries."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one", "two", "three")
     cluster.settle()

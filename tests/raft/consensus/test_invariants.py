@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import SETTINGS, Cluster, command
+from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster, command
 from tests.raft.consensus.invariants import (
     ClusterHistory,
     InvariantViolated,
@@ -17,7 +17,7 @@ from tests.raft.consensus.invariants import (
 
 @pytest.fixture
 def three():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one", "two")
     cluster.settle()

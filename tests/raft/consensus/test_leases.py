@@ -8,7 +8,7 @@ from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.leases import CLOCK_DRIFT, holds_votes
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, TimeoutNow
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import SETTINGS, Cluster, members
+from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster, members
 from tests.raft.consensus.messages import append_entries
 
 LEASES = replace(SETTINGS, read_lease=True)
@@ -17,7 +17,7 @@ LEASE = TIMEOUT * (1 - CLOCK_DRIFT)
 
 
 def make(settings=LEASES, nodes="abc"):
-    cluster = Cluster(*nodes, formed=True, settings=settings)
+    cluster = ConsensusCluster(*nodes, formed=True, settings=settings)
     cluster.elect("a")
     cluster.propose("a", "one")
     cluster.settle()
@@ -172,7 +172,7 @@ def test_a_new_leader_has_no_lease_before_an_entry_of_its_term_is_committed():
 
 def test_a_single_voter_leads_and_reads_at_once_however_often_it_starts():
     """In a cluster of one without a node process, each process that writes is the node for a moment."""
-    cluster = Cluster("a", formed=True, settings=LEASES)
+    cluster = ConsensusCluster("a", formed=True, settings=LEASES)
     cluster.run(TIMEOUT + 0.1)  # the voter has not voted yet
     cluster.restart("a")
     for request_id in (1, 2, 3):
@@ -189,7 +189,7 @@ def test_a_single_voter_leads_and_reads_at_once_however_often_it_starts():
 )
 def test_a_single_voter_waits_if_it_may_have_voted_for_another_server(voted_for, waits):
     """An entry that added another voter was not synced here, and got lost. The other voter had received it."""
-    cluster = Cluster("a", formed=True, settings=LEASES)
+    cluster = ConsensusCluster("a", formed=True, settings=LEASES)
     cluster.disks["a"].hard_state = HardState(current_term=2, voted_for=voted_for)
     cluster.restart("a")
     cluster.run(TIMEOUT / 2)
@@ -240,7 +240,7 @@ def test_an_answer_for_an_earlier_directory_has_no_promise(three):
 def test_when_promises_end_the_voter_of_higher_priority_goes_first():
     winners = []
     for seed in range(10):
-        cluster = Cluster("a", "b", "c", settings=LEASES, seed=seed)
+        cluster = ConsensusCluster("a", "b", "c", settings=LEASES, seed=seed)
         made = members("a", "b", "c", incarnations=True)
         servers = {
             name: Server(server.address, server.incarnation, 0 if name == "c" else 10)

@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.exceptions import NotLeader, NotProposed
 from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 
 def log_time(cluster, node_id):
@@ -126,6 +126,6 @@ def test_log_time_is_not_set_back_while_the_clocks_disagree():
 
 
 def test_a_leader_whose_voters_clocks_are_not_known_continues_from_the_newest_entry():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     leader = cluster.elect("a")
     assert leader.next_log_time(cluster.now) == leader.log.last_log_time == 0

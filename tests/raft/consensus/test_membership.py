@@ -8,7 +8,7 @@ from raftlog.raft.consensus.events import ChangeAbandoned, RemovedFromCluster
 from raftlog.raft.consensus.log_base import Transfer
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import Cluster, Disk, add_host, change, cluster_of, members, pulled, target
+from tests.raft.consensus.cluster import ConsensusCluster, Disk, add_host, change, cluster_of, members, pulled, target
 from tests.raft.consensus.messages import append_entries
 
 
@@ -226,7 +226,7 @@ def test_a_second_change_is_refused_while_one_is_under_way():
 
 def test_nothing_changes_before_an_entry_of_the_own_term_is_committed():
     """The bug of the dissertation's single-server changes: without it, two majorities may not meet."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     raft = cluster.rafts["a"]
     cluster.now = raft.election_deadline
     cluster.do("a", lambda raft: raft.tick(cluster.now))
@@ -288,7 +288,7 @@ def test_a_first_member_without_a_log_takes_entries_of_a_leader_that_came_later(
 
 def test_a_first_member_that_has_promised_nothing_hears_first_members_only():
     """The cluster is not formed, so other servers have no reason to send to it."""
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     assert cluster.rafts["c"].knows("b", cluster.now)
     assert not cluster.rafts["c"].knows("d", cluster.now)
 
@@ -376,12 +376,12 @@ def test_addresses_wait_for_a_change_that_is_under_way():
 # Learners that need a snapshot
 
 
-def joining(*, timeout: float) -> Cluster:
+def joining(*, timeout: float) -> ConsensusCluster:
     """a leads and makes the learner d a voter. The log no longer holds the entries that d needs, so d pulls a snapshot.
 
     The change is given up once d makes no progress for `timeout` seconds.
     """
-    cluster = Cluster(
+    cluster = ConsensusCluster(
         "a",
         "b",
         "c",

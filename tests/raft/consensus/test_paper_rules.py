@@ -6,7 +6,7 @@ from raftlog.exceptions import NotLeader
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 from tests.raft.consensus.messages import acknowledgement, append_entries, vote_response
 
 
@@ -28,7 +28,7 @@ def answer(cluster, node_id, message):
 @pytest.fixture
 def three():
     """Nobody leads. All logs have entry 1, of term 1."""
-    return Cluster("a", "b", "c", formed=True)
+    return ConsensusCluster("a", "b", "c", formed=True)
 
 
 def feed(cluster, node_id, *terms, sender="c"):

@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.coordinator.reads import Reads
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 EPOCH = 2
 
@@ -12,7 +12,7 @@ EPOCH = 2
 @pytest.fixture
 def three():
     """a leads, and entry 3 is committed on all. No server is the primary yet."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one")
     cluster.settle()

@@ -9,7 +9,7 @@ from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.raft.consensus.messages import TimeoutNow
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import SETTINGS, Cluster, with_priorities
+from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster, with_priorities
 from tests.raft.consensus.invariants import InvariantViolated, check_state
 
 STABILIZATION = SETTINGS.stabilization_period
@@ -209,7 +209,7 @@ def test_the_server_of_the_highest_priority_leads_in_the_end(seed):
 
 @pytest.fixture
 def plain():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.run(0.15)
     return cluster
@@ -248,7 +248,7 @@ def test_an_ineligible_leader_stays_if_all_others_are_ineligible_too(plain):
 
 
 def test_an_ineligible_leader_begins_no_transfer_while_no_server_answers():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.partition(["a"], ["b", "c"])
     cluster.run(0.3)

@@ -2,11 +2,11 @@
 
 from raftlog.raft.consensus.raft import Ready
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster, command
+from tests.raft.consensus.cluster import ConsensusCluster, command
 
 
 def test_three_empty_servers_form_a_cluster_and_commit():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.campaign("a")
     leader = cluster.leader
     assert (leader.node_id, leader.current_term, leader.commit_index) == ("a", 1, 1)
@@ -20,7 +20,7 @@ def test_three_empty_servers_form_a_cluster_and_commit():
 
 
 def test_a_single_voter_leads_and_commits_at_once():
-    cluster = Cluster("a")
+    cluster = ConsensusCluster("a")
     cluster.do("a", lambda raft: raft.tick(cluster.now))
     assert cluster.leader.commit_index == 1
     cluster.propose("a", "one")
@@ -29,7 +29,7 @@ def test_a_single_voter_leads_and_commits_at_once():
 
 
 def test_a_follower_takes_over_when_the_leader_falls_silent():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.campaign("a")
     cluster.crash("a")
     cluster.run(2.5)
@@ -44,7 +44,7 @@ def test_a_follower_takes_over_when_the_leader_falls_silent():
 
 
 def test_ready_names_new_entries_and_their_peers_once():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     leader = cluster.campaign("a")
     leader.propose([command("one"), command("two")], 0, cluster.now)
     assert leader.take_ready(cluster.now) == Ready(events=[], reads=[], peers=["b", "c"], appended=range(2, 4))
@@ -52,7 +52,7 @@ def test_ready_names_new_entries_and_their_peers_once():
 
 
 def test_ready_names_a_commit_with_the_peers_that_await_it_and_a_deadline_for_the_others():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     leader = cluster.campaign("a")
     cluster.propose("a", "one")
     leader.expect_commit("c", 2)

@@ -13,13 +13,13 @@ from raftlog.raft.consensus.read_leases import (
     own_lease_state,
 )
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import LEASES, SETTINGS, Cluster
+from tests.raft.consensus.cluster import LEASES, SETTINGS, ConsensusCluster
 
 HOLD = LEASES.vote_hold
 
 
 def make(holders="abc", nodes="abc", settings=LEASES, **options):
-    cluster = Cluster(*nodes, formed=True, settings=settings, **options)
+    cluster = ConsensusCluster(*nodes, formed=True, settings=settings, **options)
     cluster.now += HOLD  # each server may have made a promise before it started
     cluster.elect("a")
     for node_id in holders:

@@ -4,13 +4,13 @@ import pytest
 
 from raftlog.raft.consensus.messages import AppendEntries, ReadIndexRequest, ReadIndexResponse
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 
 @pytest.fixture
 def three():
     """a leads, and entry 3 is committed on all."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one")
     cluster.settle()
@@ -82,7 +82,7 @@ def test_a_follower_asks_the_leader_once_for_all_its_reads(three):
 
 
 def test_a_read_without_a_leader_is_refused_at_once():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     read(cluster, "a", 1)
     assert cluster.reads["a"] == [(1, 0)]
 
@@ -131,7 +131,7 @@ def test_an_answer_meant_for_the_process_before_a_restart_matches_nothing(three)
 
 def test_a_new_leader_answers_only_once_an_entry_of_its_term_is_committed():
     """Until then, the new leader may not know every committed entry (§6.4, step 1)."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.full_disks |= {"a", "b", "c"}
     cluster.elect("a")
     read(cluster, "a", 1)
@@ -166,7 +166,7 @@ def test_a_new_leader_does_not_answer_with_its_older_commit_index(three):
 
 
 def test_a_single_voter_answers_at_once():
-    cluster = Cluster("a", formed=True)
+    cluster = ConsensusCluster("a", formed=True)
     cluster.do("a", lambda raft: raft.tick(cluster.now))
     read(cluster, "a", 1)
     read(cluster, "a", 2)
@@ -219,7 +219,7 @@ def test_a_request_that_proves_nothing_waits_for_a_round(three, flaw):
 
 
 def test_a_deposed_leader_and_one_follower_of_five_confirm_no_read():
-    five = Cluster(*"abcde", formed=True)
+    five = ConsensusCluster(*"abcde", formed=True)
     five.elect("a")
     five.settle()
     five.partition(["a", "b"], ["c", "d", "e"])

@@ -13,11 +13,13 @@ from raftlog.raft.consensus.events import RecoveryBegan
 from raftlog.raft.consensus.messages import AppendEntriesResponse, RequestVoteResponse, TimeoutNow
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import Cluster, Disk, command
+from tests.raft.consensus.cluster import ConsensusCluster, Disk, command
 from tests.raft.consensus.messages import acknowledgement
 
 
-def damage(cluster: Cluster, node_id: str, *, keep: int, recovery_id: int = 7, term: int | None = None) -> Raft:
+def damage(
+    cluster: ConsensusCluster, node_id: str, *, keep: int, recovery_id: int = 7, term: int | None = None
+) -> Raft:
     """The server restarts from a directory that was cut after `keep`. With `term` it has also lost its hard state."""
     disk = cluster.disks[node_id]
     disk.truncate_from(keep + 1)
@@ -41,7 +43,7 @@ def damage(cluster: Cluster, node_id: str, *, keep: int, recovery_id: int = 7, t
 @pytest.fixture
 def cluster():
     """a leads b and c; all have the same six entries."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.propose("a", "one", "two", "three", "four")
     cluster.run(0.5)
@@ -105,7 +107,7 @@ def test_a_forgotten_vote_does_no_harm():
 
     It follows a in term 2 again. It counts only once a majority without it has an entry that c cannot have.
     """
-    cluster = Cluster("a", "b", "c", "d", "e", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", "d", "e", formed=True)
     cluster.elect("a")
     cluster.run(0.3)
     cluster.partition(["a", "d", "e"], ["b"], ["c"])
@@ -173,7 +175,7 @@ def test_a_barrier_of_an_older_leader_ends_nothing(cluster):
 
 
 def test_a_learner_that_recovers_is_not_caught_up():
-    cluster = Cluster("a", "b", "c", learners=["d"], formed=True)
+    cluster = ConsensusCluster("a", "b", "c", learners=["d"], formed=True)
     cluster.elect("a")
     cluster.run(0.3)
     leader = cluster.rafts["a"]
@@ -187,7 +189,7 @@ def test_a_learner_that_recovers_is_not_caught_up():
 # The disk went back, and its server does not know it
 
 
-def go_back(cluster: Cluster, node_id: str, disk: Disk) -> Raft:
+def go_back(cluster: ConsensusCluster, node_id: str, disk: Disk) -> Raft:
     """The server restarts with an older copy of its disk, hard state included."""
     cluster.disks[node_id] = disk
     raft = cluster.restart(node_id)

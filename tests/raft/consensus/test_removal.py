@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster, add_host, change, cluster_of, target
+from tests.raft.consensus.cluster import ConsensusCluster, add_host, change, cluster_of, target
 
 
 def test_servers_that_leave_learn_so_only_when_it_is_committed():
@@ -109,7 +109,7 @@ def test_heartbeats_name_the_incarnation_of_a_server_that_leaves():
 
 def test_a_server_that_was_removed_learns_so_though_the_log_no_longer_says_that_it_was_a_member():
     """It was away, and the others have compacted the configurations that have it."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     cluster.settle()
     cluster.partition("ab", "c")

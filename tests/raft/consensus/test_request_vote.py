@@ -5,14 +5,14 @@ import pytest
 from raftlog.raft.consensus.events import ElectionLost, IncarnationMismatch, SteppedDown
 from raftlog.raft.consensus.messages import RequestVote, RequestVoteResponse
 from raftlog.raft.consensus.state import HardState, Role
-from tests.raft.consensus.cluster import Cluster, members
+from tests.raft.consensus.cluster import ConsensusCluster, members
 from tests.raft.consensus.messages import vote_response
 
 
 @pytest.fixture
 def three():
     """a leads b and c."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     return cluster
 
@@ -150,7 +150,7 @@ def test_a_voter_refuses_a_request_for_another_incarnation(three):
 
 
 def test_votes_of_another_incarnation_never_count():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.partition(["a"], ["b", "c"])
     raft = cluster.campaign("a")
     for voter in "bc":
@@ -186,7 +186,7 @@ def test_an_empty_server_that_the_configuration_records_may_vote(three):
 
 
 def test_the_first_election_needs_every_first_member():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.crash("c")
     cluster.run(5)
     assert all(raft.log.is_empty and raft.current_term == 0 for raft in cluster.rafts.values())
@@ -202,7 +202,7 @@ def test_the_first_election_needs_every_first_member():
 
 
 def test_a_vote_in_the_first_election_counts_only_with_an_empty_log():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.partition(["a"], ["b", "c"])
     raft = cluster.campaign("a")
     cluster.deliver_anyway(vote_response("b", term=1, pre_vote=True, log_is_empty=True))
@@ -220,14 +220,14 @@ def test_a_formed_server_refuses_a_first_election(three):
 
 
 def test_a_first_election_is_among_members_of_one_cluster():
-    cluster = Cluster("a", "b")
+    cluster = ConsensusCluster("a", "b")
     found = answer(cluster, request("b", sender="nonmember", term=1, incarnation="", last_log=(0, 0)))
     assert not found.vote_granted
     assert "waiting to be added" in found.reason
 
 
 def test_an_empty_server_without_first_members_waits():
-    cluster = Cluster("a", "b", learners=["c"])
+    cluster = ConsensusCluster("a", "b", learners=["c"])
     assert cluster.rafts["c"].election_deadline == float("inf")
     cluster.run(3)
     assert cluster.rafts["c"].role is Role.FOLLOWER
@@ -235,7 +235,7 @@ def test_an_empty_server_without_first_members_waits():
 
 def test_a_lost_entry_1_leaves_one_cluster_possible():
     """The winner of the first election crashed before entry 1 was durable. Only a server that has it can lead."""
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.full_disks.add("a")
     cluster.campaign("a")
     cluster_id = cluster.leader.configuration.cluster_id
@@ -253,7 +253,7 @@ def test_a_lost_entry_1_leaves_one_cluster_possible():
 
 def test_a_candidate_asks_again_the_voters_that_did_not_answer():
     """§5.1: "Servers retry RPCs if they do not receive a response in a timely manner"."""
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.partition(["a"], ["b", "c"])
     cluster.campaign("a")
     assert cluster.rafts["a"].next_deadline("b") == pytest.approx(cluster.now + 0.1)
@@ -265,7 +265,7 @@ def test_a_candidate_asks_again_the_voters_that_did_not_answer():
 
 
 def test_a_split_vote_is_tried_again_soon():
-    cluster = Cluster("a", "b", formed=True)
+    cluster = ConsensusCluster("a", "b", formed=True)
     cluster.partition(["a"], ["b"])
     raft = cluster.campaign("a")
     cluster.deliver_anyway(vote_response("b", term=2, pre_vote=True))
@@ -276,7 +276,7 @@ def test_a_split_vote_is_tried_again_soon():
 
 
 def test_learners_are_not_asked_and_do_not_campaign():
-    cluster = Cluster("a", "b", learners=["c"], formed=True)
+    cluster = ConsensusCluster("a", "b", learners=["c"], formed=True)
     assert cluster.rafts["c"].election_deadline == float("inf")
     cluster.elect("a")
     assert not [each for each in cluster.sent if isinstance(each, RequestVote) and each.recipient == "c"]
@@ -290,7 +290,7 @@ def test_a_joint_configuration_needs_both_majorities():
     joint = type(configuration)(
         "c" * 32, configuration.servers, ("a", "b", "c"), ("a", "d", "e"), (), ("a", "b", "c"), tuple("abcde")
     )
-    cluster = Cluster("a", "b", "c", "d", "e")
+    cluster = ConsensusCluster("a", "b", "c", "d", "e")
     cluster.form(joint)
     for node_id in "abcde":
         cluster.restart(node_id)

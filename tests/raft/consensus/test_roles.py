@@ -5,14 +5,14 @@ import pytest
 from raftlog.raft.consensus import roles
 from raftlog.raft.consensus.events import BecameLeader, ConfigurationChanged
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster, members
+from tests.raft.consensus.cluster import ConsensusCluster, members
 
 
 @pytest.mark.parametrize("old", Role)
 @pytest.mark.parametrize("new", Role)
 def test_a_role_changes_only_along_the_table(old, new):
     """The table is Figure 4 of the paper, with pre-candidates."""
-    raft = Cluster("a", "b", "c", formed=True).rafts["a"]
+    raft = ConsensusCluster("a", "b", "c", formed=True).rafts["a"]
     raft.role = old
     if new in roles.LEGAL_MOVES[old]:
         roles.set_role(raft, new)
@@ -28,7 +28,7 @@ def test_nobody_leads_without_having_been_a_candidate():
 
 def test_a_new_leader_appends_a_no_op_and_a_first_leader_the_configuration():
     """Dissertation §6.4; rule: first election."""
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.campaign("a")
     assert cluster.rafts["a"].log.last_index == 1
     assert cluster.rafts["a"].configuration == members("a", "b", "c", incarnations=True)
@@ -38,7 +38,7 @@ def test_a_new_leader_appends_a_no_op_and_a_first_leader_the_configuration():
 
 
 def test_a_configuration_is_in_force_as_soon_as_it_is_in_the_log():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.full_disks |= {"a", "b", "c"}
     cluster.campaign("a")
     assert cluster.rafts["b"].configuration_index == 1
@@ -47,7 +47,7 @@ def test_a_configuration_is_in_force_as_soon_as_it_is_in_the_log():
 
 
 def test_events_are_log_lines():
-    cluster = Cluster("a", "b", "c")
+    cluster = ConsensusCluster("a", "b", "c")
     cluster.campaign("a")
     assert [str(event) for event in cluster.events["a"]] == [
         "became pre-candidate in term 0: heard from no leader for an election timeout",

@@ -10,14 +10,14 @@ import pytest
 from raftlog.raft.consensus.events import LeaseWithheld
 from raftlog.raft.consensus.messages import AppendEntriesResponse
 from raftlog.raft.consensus.read_leases import LeaseState, follower_lease_state, holds_lease
-from tests.raft.consensus.cluster import SETTINGS, Cluster
+from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster
 
 # A short back-off, so that a test covers several of them.
 BACKOFF = 10.0
 LEASES = replace(SETTINGS, read_lease=True, batch_delay=0.01, election_timeout=2.0, lease_backoff=BACKOFF)
 
 
-class DelayedCluster(Cluster):
+class DelayedCluster(ConsensusCluster):
     """a leads, and every host wants a lease. The responses of b and c take `round_trips` seconds, and stay in order."""
 
     def __init__(self, **round_trips):

@@ -6,12 +6,12 @@ from raftlog.exceptions import NotLeader, Overloaded
 from raftlog.raft.consensus.events import TransferAbandoned
 from raftlog.raft.consensus.messages import RequestVote, TimeoutNow
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 
 @pytest.fixture
 def three():
-    cluster = Cluster("a", "b", "c", learners=["d"], formed=True)
+    cluster = ConsensusCluster("a", "b", "c", learners=["d"], formed=True)
     cluster.elect("a")
     cluster.sent.clear()
     return cluster

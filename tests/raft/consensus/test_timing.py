@@ -6,12 +6,12 @@ import pytest
 
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 
 @pytest.fixture
 def three():
-    cluster = Cluster("a", "b", "c", formed=True)
+    cluster = ConsensusCluster("a", "b", "c", formed=True)
     cluster.elect("a")
     return cluster
 
@@ -20,7 +20,7 @@ def test_election_timeouts_are_random_between_one_and_two():
     """§5.2."""
     timeouts = []
     for seed in range(50):
-        cluster = Cluster("a", "b", "c", seed=seed, formed=True)
+        cluster = ConsensusCluster("a", "b", "c", seed=seed, formed=True)
         timeouts += [raft.election_deadline - cluster.now for raft in cluster.rafts.values()]
     assert 0.5 <= min(timeouts) < 0.55
     assert 0.95 < max(timeouts) < 1.0
@@ -97,7 +97,7 @@ def test_next_message_has_a_message_at_next_deadline(three):
 
 def test_rounds_that_nobody_answers_are_forgotten_in_time():
     """A single voter reads by its own rounds, and needs no answers of its learners."""
-    cluster = Cluster("a", learners=["b"], formed=True)
+    cluster = ConsensusCluster("a", learners=["b"], formed=True)
     cluster.run(1.0)
     cluster.partition(["a"], ["b"])
     leadership = cluster.rafts["a"].leadership

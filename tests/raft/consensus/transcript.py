@@ -15,14 +15,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftlog.raft.consensus.entries import COMMAND, CONFIGURATION, HEADER_BYTES
-from tests.raft.consensus.cluster import Cluster
+from tests.raft.consensus.cluster import ConsensusCluster
 
 
 class Transcript:
     """One conversation. A line such as `campaign 1` calls do_campaign("1"), and its answer is printed."""
 
     def __init__(self) -> None:
-        self.cluster = Cluster("1")  # do_cluster() replaces it
+        self.cluster = ConsensusCluster("1")  # do_cluster() replaces it
         self.reads = 0  # the id of the newest read
 
     def answer(self, text: str) -> str:
@@ -53,7 +53,7 @@ class Transcript:
         return lines
 
     def do_cluster(self, servers: str, formed: str = "") -> None:
-        self.cluster = Cluster(*servers.removeprefix("servers=").split(","), formed=bool(formed))
+        self.cluster = ConsensusCluster(*servers.removeprefix("servers=").split(","), formed=bool(formed))
         for events in self.cluster.events.values():
             events.clear()
 

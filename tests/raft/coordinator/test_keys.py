@@ -2,11 +2,11 @@
 
 from raftlog.raft.coordinator.keys import Sequences
 from raftlog.raft.coordinator.messages import KeyRequest
-from tests.raft.server.cluster import Cluster
+from tests.raft.server.cluster import ServerCluster
 
 
 def test_all_nodes_allocate_consecutive_keys_above_the_counter_until_it_is_set_back_or_the_leader_changes():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         term = cluster.raft(leader).current_term
 

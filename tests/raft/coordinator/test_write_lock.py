@@ -17,7 +17,7 @@ from raftlog.raft.coordinator.messages import ClaimStatus, CoordinatorResponse
 from raftlog.raft.server.ports import APPLIED, ForwardProposals
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
 from tests.raft.coordinator.claims import MINE, OTHERS, claim, payload, report
-from tests.raft.server.cluster import Cluster
+from tests.raft.server.cluster import ServerCluster
 from tests.raft.server.fake_raft import FakeRaft
 
 HELD, LOCKED, LOST, UNAVAILABLE, STOPPING = ClaimStatus
@@ -279,7 +279,7 @@ def propose(cluster, node_id, entry):
 
 def test_on_any_node_the_holder_goes_first_and_others_follow(monkeypatch):
     monkeypatch.setattr("raftlog.raft.coordinator.lock_table.HOLD_LIMIT", 60.0)
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         for number, node_id in enumerate(cluster.ids, 1):
             cluster.leader()
             assert take(cluster, node_id, MINE, number)
@@ -297,7 +297,7 @@ def test_on_any_node_the_holder_goes_first_and_others_follow(monkeypatch):
 
 
 def test_the_next_holder_begins_with_the_entry_of_the_last_one_applied():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         cluster.leader()
         for number in range(1, 13):
             node_id = cluster.ids[number % 3]
@@ -308,7 +308,7 @@ def test_the_next_holder_begins_with_the_entry_of_the_last_one_applied():
 
 
 def test_a_waiter_gives_up_after_its_timeout_and_learns_who_holds_the_lock():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         take(cluster, cluster.followers()[0], MINE)
         for number, node_id in enumerate(cluster.ids):
             answer = ask(cluster, node_id, claim(OTHERS, number, timeout=0.0))
@@ -319,7 +319,7 @@ def test_a_waiter_gives_up_after_its_timeout_and_learns_who_holds_the_lock():
 
 
 def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it_afterwards():
-    with Cluster(3) as cluster, ThreadPoolExecutor() as pool:
+    with ServerCluster(3) as cluster, ThreadPoolExecutor() as pool:
         leader, (first, second) = cluster.leader(), cluster.followers()
         mine = take(cluster, first, MINE)
         waiting = pool.submit(take, cluster, second, OTHERS)
@@ -337,7 +337,7 @@ def test_a_holder_keeps_its_lock_through_a_change_of_leader_and_a_waiter_gets_it
 def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority(count, monkeypatch):
     """The leader's lease is not a proof, because a write that changes nothing would then depend on a clock."""
     monkeypatch.setattr("tests.raft.server.cluster.RaftSettings", partial(RaftSettings, read_lease=True))
-    with Cluster(count) as cluster:
+    with ServerCluster(count) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         cluster.wait(lambda: cluster.raft(leader).progress[follower].acked_round, "the follower has answered a round")
         for number, node_id in enumerate((follower, leader)):
@@ -349,7 +349,7 @@ def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority
 @pytest.mark.parametrize(("count", "has_written"), [(3, True), (3, False), (5, True)])
 def test_a_grant_at_an_entry_that_is_newer_than_its_claim_needs_no_heartbeat_round(count, has_written):
     """The second claim is the leader's own or, with five nodes, one whose node forms no majority with the leader."""
-    with Cluster(count) as cluster, ThreadPoolExecutor() as pool:
+    with ServerCluster(count) as cluster, ThreadPoolExecutor() as pool:
         leader, (first, second, *_) = cluster.leader(), cluster.followers()
         mine = take(cluster, first, MINE)
         waiting = pool.submit(ask, cluster, leader if count == 3 else second, claim(OTHERS, timeout=20.0))
@@ -365,7 +365,7 @@ def test_a_grant_at_an_entry_that_is_newer_than_its_claim_needs_no_heartbeat_rou
 
 def test_every_renewal_that_waits_is_answered_when_the_lock_is_released():
     """The renewer and the holder's own thread can both be waiting."""
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         follower, answers = cluster.followers()[0], []
         cluster.isolate(follower)
         for _ in range(2):
@@ -377,7 +377,7 @@ def test_every_renewal_that_waits_is_answered_when_the_lock_is_released():
 def test_a_holder_that_is_cut_off_loses_its_lock_and_is_told(monkeypatch):
     monkeypatch.setattr("raftlog.raft.coordinator.lock_table.LEASE", 0.5)
     monkeypatch.setattr("raftlog.raft.coordinator.claims.CONFIRMED_FOR", 0.4)
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         first, second = cluster.followers()
         mine = take(cluster, first, MINE)
         cluster.isolate(first)
@@ -389,7 +389,7 @@ def test_a_holder_that_is_cut_off_loses_its_lock_and_is_told(monkeypatch):
 
 @pytest.mark.usefixtures("short_lease")
 def test_a_lock_that_is_not_renewed_lapses_and_resumes_unless_another_has_written():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         first, second = cluster.followers()
         state, answers = cluster.servers[first].state, []
 
@@ -406,7 +406,7 @@ def test_a_lock_that_is_not_renewed_lapses_and_resumes_unless_another_has_writte
 
 @pytest.mark.usefixtures("short_lease")
 def test_a_busy_holder_keeps_its_lock_without_renewals():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         first, second = cluster.followers()
         take(cluster, first, MINE)  # a caller in the node's own process counts as busy
         assert ask(cluster, second, claim(OTHERS, timeout=0.6)).status is LOCKED
@@ -414,7 +414,7 @@ def test_a_busy_holder_keeps_its_lock_without_renewals():
 
 def test_a_stopping_node_lets_its_holder_commit_and_sends_other_callers_away(monkeypatch):
     monkeypatch.setattr("raftlog.raft.server.server.DRAIN_TIMEOUT", 20.0)
-    with Cluster(3) as cluster, ThreadPoolExecutor() as pool:
+    with ServerCluster(3) as cluster, ThreadPoolExecutor() as pool:
         leader = cluster.leader()
         mine = take(cluster, leader, MINE)
         waiting = pool.submit(ask, cluster, leader, claim(OTHERS, timeout=20.0))

@@ -33,8 +33,8 @@ class RecordingMachine(LogOnlyStateMachine):
         return super().apply(batch)
 
 
-class Cluster:
-    """`with Cluster(3) as cluster:` - nodes a, b, c, started. Fails at its end where a thread has died."""
+class ServerCluster:
+    """`with ServerCluster(3) as cluster:` - nodes a, b, c, started. Fails at its end where a thread has died."""
 
     def __init__(self, count, log_store: Callable[[], MemoryLog] = MemoryLog, *, may_die: bool = False):
         self.may_die = may_die

@@ -8,7 +8,7 @@ from raftlog.raft.server import apply_pace
 from raftlog.raft.server.apply_pace import NOW, WITHOUT_CALLERS, ApplyPace
 from raftlog.utils import clock
 from tests.raft.consensus.cluster import cluster_of
-from tests.raft.server.cluster import Cluster, RecordingMachine
+from tests.raft.server.cluster import RecordingMachine, ServerCluster
 
 ENDED = 100.0
 
@@ -59,7 +59,7 @@ class BatchingMachine(RecordingMachine):
         return super().apply(batch)
 
 
-class BatchingCluster(Cluster):
+class BatchingCluster(ServerCluster):
     def make_machine(self, node_id):
         return BatchingMachine()
 

@@ -5,10 +5,10 @@ import pytest
 from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, OPEN_SESSION, SCHEMA, TRANSACTION, client_payload
 from raftlog.raft.server.lease_publisher import MAX_BATCHES, MAX_ENTRIES, WANTED_FOR, LeasePublisher
 from raftlog.raft.server.table_marks import EVERYTHING, UPLOADS, mark_of
-from tests.raft.consensus.cluster import LEASES, Cluster
+from tests.raft.consensus.cluster import LEASES, ConsensusCluster
 
 
-class PublishingCluster(Cluster):
+class PublishingCluster(ConsensusCluster):
     """Each server publishes its lease where ConsensusState does. The body of a transaction is the name of its table."""
 
     def __init__(self):

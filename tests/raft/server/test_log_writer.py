@@ -26,7 +26,7 @@ from raftlog.raft.server.log_sync import log_sync_main
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, MaintenanceHooks
 from raftlog.utils import clock
 from tests.raft.log.memory import MemoryHardState, MemoryLog
-from tests.raft.server.cluster import ELECTION_TIMEOUT, Cluster
+from tests.raft.server.cluster import ELECTION_TIMEOUT, ServerCluster
 from tests.raft.server.scripted import ScriptedMonitor
 
 
@@ -53,7 +53,7 @@ class Disk(MemoryLog):
 
 @pytest.fixture
 def cluster():
-    with Cluster(3, log_store=Disk) as cluster:
+    with ServerCluster(3, log_store=Disk) as cluster:
         leader = cluster.leader()
         cluster.propose(leader, cluster.payloads(3))
         yield cluster
@@ -119,7 +119,7 @@ def test_followers_with_full_disks_continue_voting_and_come_back(cluster):
 
 
 def test_a_single_voter_with_a_full_disk_says_so_to_its_callers():
-    with Cluster(1, log_store=Disk) as cluster:
+    with ServerCluster(1, log_store=Disk) as cluster:
         cluster.leader()
         cluster.log_stores["a"].full = True
         cluster.servers["a"].propose(cluster.payloads(), 60.0, lambda outcomes: None)

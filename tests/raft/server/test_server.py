@@ -13,7 +13,7 @@ from raftlog.raft.coordinator.messages import ClaimStatus, KeyRequest, WriteLock
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, UNKNOWN
 from raftlog.utils import clock
 from tests.raft.log.memory import MemoryLog
-from tests.raft.server.cluster import ELECTION_TIMEOUT, Cluster
+from tests.raft.server.cluster import ELECTION_TIMEOUT, ServerCluster
 
 
 def client_entries(machine):
@@ -21,13 +21,13 @@ def client_entries(machine):
 
 
 def test_a_single_voter_elects_itself_and_answers():
-    with Cluster(1) as cluster:
+    with ServerCluster(1) as cluster:
         [outcome] = cluster.propose("a", cluster.payloads())
         assert outcome.status == APPLIED
 
 
 def test_any_node_takes_proposals_and_every_node_applies_them_in_one_order():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         cluster.leader()
         sent = []
         for node_id in cluster.ids:
@@ -41,7 +41,7 @@ def test_any_node_takes_proposals_and_every_node_applies_them_in_one_order():
 
 
 def test_a_callers_own_node_has_applied_its_proposal_when_it_is_answered():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         follower = cluster.followers()[0]
         for payload in cluster.payloads(20):
             cluster.propose(follower, [payload])
@@ -49,7 +49,7 @@ def test_a_callers_own_node_has_applied_its_proposal_when_it_is_answered():
 
 
 def test_a_killed_leader_is_replaced_and_waiting_proposals_go_to_the_next_one():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         survivor = cluster.followers()[0]
         cluster.propose(survivor, cluster.payloads(5))
@@ -59,7 +59,7 @@ def test_a_killed_leader_is_replaced_and_waiting_proposals_go_to_the_next_one():
 
 def test_a_leader_cut_off_steps_down_and_its_callers_get_an_answer():
     """Messages are lost, connections stay: nothing but the timers can notice."""
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         cluster.isolate(leader)
         cut_off_at = clock.monotonic()
@@ -84,7 +84,7 @@ def test_a_leader_cut_off_steps_down_and_its_callers_get_an_answer():
 
 
 def test_a_follower_that_was_cut_off_catches_up():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         follower = cluster.followers()[0]
         cluster.isolate(follower)
@@ -94,7 +94,7 @@ def test_a_follower_that_was_cut_off_catches_up():
 
 
 def test_without_a_majority_a_proposal_ends_in_bounded_time_and_says_so():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         survivor = cluster.leader()
         for node_id in cluster.ids:
             if node_id != survivor:
@@ -108,7 +108,7 @@ def test_without_a_majority_a_proposal_ends_in_bounded_time_and_says_so():
 
 
 def test_a_read_through_any_node_sees_all_writes_that_were_answered():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         cluster.propose(leader, cluster.payloads(10))
         written = cluster.raft(leader).last_applied
@@ -119,7 +119,7 @@ def test_a_read_through_any_node_sees_all_writes_that_were_answered():
 
 
 def test_a_read_on_a_node_that_is_cut_off_is_refused():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         cluster.isolate(leader)
         index, reason = cluster.read_index(leader, 1.0)
@@ -128,7 +128,7 @@ def test_a_read_on_a_node_that_is_cut_off_is_refused():
 
 
 def test_a_leader_that_stops_hands_leadership_over_first():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         term = cluster.raft(leader).current_term
         others = [node_id for node_id in cluster.ids if node_id != leader]
@@ -139,7 +139,7 @@ def test_a_leader_that_stops_hands_leadership_over_first():
 
 
 def test_a_payload_beyond_the_limit_is_refused_and_the_error_names_the_limit():
-    with Cluster(1) as cluster:
+    with ServerCluster(1) as cluster:
         payload = cluster.payloads()[0] + b"x" * (1 << 20)
         [outcome] = cluster.propose("a", [payload])
         assert outcome.status == NOT_PROPOSED
@@ -158,7 +158,7 @@ class Full(MemoryLog):
 
 
 def test_proposals_are_applied_once_a_full_disk_has_room():
-    with Cluster(3, log_store=Full) as cluster:
+    with ServerCluster(3, log_store=Full) as cluster:
         leader = cluster.leader()
         for store in cluster.log_stores.values():
             store.full = True
@@ -185,7 +185,7 @@ class Broken(MemoryLog):
 
 
 def test_a_failed_sync_takes_the_node_down_loudly_and_the_others_continue():
-    with Cluster(3, log_store=Broken, may_die=True) as cluster:
+    with ServerCluster(3, log_store=Broken, may_die=True) as cluster:
         leader = cluster.leader()
         cluster.log_stores[leader].broken = True
         others = [node_id for node_id in cluster.ids if node_id != leader]
@@ -197,7 +197,7 @@ def test_a_failed_sync_takes_the_node_down_loudly_and_the_others_continue():
 
 
 def test_where_the_sync_of_a_callers_entry_fails_all_threads_end():
-    with Cluster(3, log_store=Broken, may_die=True) as cluster:
+    with ServerCluster(3, log_store=Broken, may_die=True) as cluster:
         server = cluster.servers[cluster.leader()]
         cluster.log_stores[cluster.leader()].broken = True
         proposals = [(cluster.payloads(), 1.0, lambda outcomes: None)]
@@ -207,7 +207,7 @@ def test_where_the_sync_of_a_callers_entry_fails_all_threads_end():
 
 
 def test_a_leader_whose_log_is_found_damaged_hands_over_and_continues():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         cluster.servers[leader].state.prefer_other_leader(
             "damaged", "its log is damaged: log-1.segment, offset 512: the checksum is wrong"
@@ -220,7 +220,7 @@ def test_a_leader_whose_log_is_found_damaged_hands_over_and_continues():
 
 
 def test_a_single_server_whose_log_is_found_damaged_continues_leading():
-    with Cluster(1) as cluster:
+    with ServerCluster(1) as cluster:
         leader = cluster.leader()
         cluster.servers[leader].state.prefer_other_leader(
             "damaged", "its log is damaged: log-1.segment, offset 512: the checksum is wrong"
@@ -235,7 +235,7 @@ REASON = "its database has diverged"
 
 
 def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         server = cluster.servers[leader]
         cluster.propose(leader, cluster.payloads(3))
@@ -266,7 +266,7 @@ def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
 
 
 def test_a_follower_that_stops_serving_never_campaigns():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         not_serving, other = cluster.followers()
         cluster.servers[not_serving].stop_serving(REASON)
@@ -276,7 +276,7 @@ def test_a_follower_that_stops_serving_never_campaigns():
 
 
 def test_waiting_callers_are_answered_when_a_node_stops_serving():
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         leader = cluster.leader()
         node = cluster.servers[leader]
         cluster.propose(leader, cluster.payloads())  # a new leader holds proposals back until it has heard of all locks
@@ -300,7 +300,7 @@ def test_a_peer_may_be_removed_just_as_it_connects():
         def __contains__(self, peer_id):
             return True
 
-    with Cluster(1) as cluster:
+    with ServerCluster(1) as cluster:
         server = cluster.servers["a"]
         server.peers = JustRemoved()
         server.peer_connected("b")
@@ -309,7 +309,7 @@ def test_a_peer_may_be_removed_just_as_it_connects():
 
 def test_a_node_that_has_stopped_refuses_calls_at_once():
     """No thread would answer. The caller would wait for its whole time limit, and not know that nothing was done."""
-    with Cluster(1) as cluster:
+    with ServerCluster(1) as cluster:
         server = cluster.servers["a"]
         server.stop(5)
         with pytest.raises(NodeUnavailable, match="the node is stopping"):
@@ -323,7 +323,7 @@ def test_a_node_that_has_stopped_refuses_calls_at_once():
 @pytest.mark.parametrize(("origin", "checker"), [(0, 0), (1, 0), (1, 1)])
 def test_a_malformed_entry_is_refused_outside_the_monitor(origin, checker):
     """Node 0 leads. It checks forwarded entries too, because the follower may run another release."""
-    with Cluster(3) as cluster:
+    with ServerCluster(3) as cluster:
         nodes = [cluster.leader(), *cluster.followers()]
         state, (good, bad) = cluster.servers[nodes[checker]].state, cluster.payloads(2)
 

@@ -159,7 +159,7 @@ def pipelining(applier):
     return apply
 
 
-class Hosts(postgresql.Cluster):
+class Hosts(postgresql.PostgreSQLBackendCluster):
     """A primary, and a follower for each way to apply an entry."""
 
     def __init__(self, schema):

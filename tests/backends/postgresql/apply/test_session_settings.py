@@ -3,7 +3,7 @@
 import pytest
 from django.db import transaction
 
-from tests.backends.postgresql import Cluster
+from tests.backends.postgresql import PostgreSQLBackendCluster
 
 FUNCTIONS = """
 CREATE FUNCTION longest() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT {}';
@@ -14,7 +14,7 @@ CREATE TABLE place (id int PRIMARY KEY, name text CHECK (fits(name)))"""
 @pytest.fixture
 def cluster(django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(2)
+        made = PostgreSQLBackendCluster(2)
         try:
             yield made
             made.assert_equal()

@@ -149,7 +149,7 @@ def test_an_owner_cannot_drop_all_that_it_owns(cluster):
     ],
 )
 def test_a_host_that_gets_another_definition_names_it(django_db_blocker, sql, alarm):
-    with django_db_blocker.unblock(), closing(postgresql.Cluster(2, JOBS)) as cluster:
+    with django_db_blocker.unblock(), closing(postgresql.PostgreSQLBackendCluster(2, JOBS)) as cluster:
         primary, follower = cluster.hosts
         primary.run(in_block(sql))
         follower.catch_up()

@@ -9,7 +9,7 @@ from django.db import transaction
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions, rewritten
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
-from tests.backends.postgresql import Cluster, connect, settings
+from tests.backends.postgresql import PostgreSQLBackendCluster, connect, settings
 from tests.backends.postgresql.outcomes import outcome
 
 # These exist before raftlog comes, as in a database that is adopted.
@@ -68,7 +68,7 @@ SCRIPTS = {
 @pytest.fixture
 def cluster(django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(2, TABLES)
+        made = PostgreSQLBackendCluster(2, TABLES)
         yield made
         made.close()
 

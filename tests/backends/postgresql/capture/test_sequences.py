@@ -3,7 +3,7 @@
 import pytest
 from django.db import models, transaction
 
-from tests.backends.postgresql import Cluster, connect, settings
+from tests.backends.postgresql import PostgreSQLBackendCluster, connect, settings
 from tests.backends.postgresql.outcomes import outcome
 
 TABLES = """
@@ -33,7 +33,7 @@ class Item(models.Model):
 @pytest.fixture
 def cluster(django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(2, TABLES)
+        made = PostgreSQLBackendCluster(2, TABLES)
         yield made
         made.close()
 

@@ -10,14 +10,14 @@ from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.capture.stack import ChangeStack
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import NotReplicable
-from tests.backends.postgresql import SCHEMA, Cluster, Replica, Running, connect, settings
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Replica, Running, connect, settings
 
 WORDS = "SELECT * FROM worded ORDER BY 1"
 
 
 @pytest.fixture
 def cluster(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as made:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, SCHEMA)) as made:
         yield made
         made.assert_equal()
         with connect(made.primary.connection.settings_dict) as raw:

@@ -10,7 +10,7 @@ from django.test.utils import CaptureQueriesContext
 from raftlog.apply.transactions.write_set import Replay, decode_write_set
 from raftlog.backends.postgresql.execution import single_write
 from raftlog.sql import large_statements
-from tests.backends.postgresql import SCHEMA, Cluster, connect, require_prepared_transactions
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, require_prepared_transactions
 from tests.waiting import wait_until
 
 ADD = "UPDATE worded SET n = n + 1 WHERE word = %s"
@@ -24,7 +24,10 @@ WRITES = [
 
 @pytest.fixture(scope="module")
 def shared(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as made:
+    with (
+        django_db_blocker.unblock(),
+        closing(PostgreSQLBackendCluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as made,
+    ):
         require_prepared_transactions(made.primary.replica.connection)
         yield made
 

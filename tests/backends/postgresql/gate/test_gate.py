@@ -7,7 +7,7 @@ from django.db import transaction
 
 from raftlog.backends.postgresql.gate.gate import Gate, table_of
 from raftlog.exceptions.database import PrimaryLost
-from tests.backends.postgresql import SCHEMA, Cluster, connect
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 
 WRITE = "INSERT INTO plain VALUES ('a')"
 
@@ -15,7 +15,7 @@ WRITE = "INSERT INTO plain VALUES ('a')"
 @pytest.fixture
 def cluster(django_db_blocker):
     """The first host's node closes its gate as a role that may terminate only its own sessions, if any."""
-    with django_db_blocker.unblock(), closing(Cluster(2, SCHEMA)) as cluster:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, SCHEMA)) as cluster:
         old = cluster.primary
         old.replica.connection.execute(
             f"GRANT ALL ON SCHEMA raftlog TO pg_monitor; GRANT ALL ON ALL SEQUENCES IN SCHEMA raftlog TO pg_monitor; "

@@ -7,7 +7,7 @@ import pytest
 from django.db import ProgrammingError, transaction
 from psycopg.errors import InsufficientPrivilege
 
-from tests.backends.postgresql import SCHEMA, Cluster, connect, settings
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, settings
 
 ROLE = f"raftlog_test_{os.getpid()}_visitor"
 TABLES = f"""{SCHEMA};
@@ -24,7 +24,7 @@ def cluster(django_db_blocker):
     with django_db_blocker.unblock(), connect(settings(0)) as admin:
         admin.execute(f"CREATE ROLE {ROLE} LOGIN")
         try:
-            with closing(Cluster(2, TABLES)) as made:
+            with closing(PostgreSQLBackendCluster(2, TABLES)) as made:
                 yield made
                 made.assert_equal()
                 assert not admin.execute("SELECT FROM pg_prepared_xacts WHERE database = current_database()").rowcount

@@ -15,7 +15,7 @@ from raftlog.apply.transactions.write_set import Abort
 from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.exceptions.database import PrimaryLost
 from tests.backends import postgresql
-from tests.backends.postgresql import Cluster, Running, connect
+from tests.backends.postgresql import PostgreSQLBackendCluster, Running, connect
 from tests.postgresql_server import PostgresqlServer
 from tests.waiting import wait_until
 
@@ -36,7 +36,7 @@ urlpatterns = [path("", lambda request: request.META["work"]() or HttpResponse()
 
 @pytest.fixture(scope="module")
 def shared(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as cluster:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, TABLES)) as cluster:
         database = postgresql.settings(2, TABLES) | {"ENGINE": "django.db.backends.postgresql"}
         with closing(Running("stock", database, None)) as stock:
             yield cluster, stock

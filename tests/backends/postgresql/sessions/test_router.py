@@ -10,7 +10,7 @@ from psycopg.types.hstore import register_hstore
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.exceptions.database import NotReplicable
-from tests.backends.postgresql import SCHEMA, Cluster
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster
 from tests.waiting import wait_until
 
 TABLES = f"""{SCHEMA}
@@ -21,7 +21,7 @@ CREATE FUNCTION today() RETURNS date STABLE LANGUAGE sql AS 'SELECT current_date
 
 @pytest.fixture
 def cluster(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as made:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, TABLES)) as made:
         yield made
         made.assert_equal()
 

@@ -15,7 +15,7 @@ from psycopg import sql as composition
 from raftlog.backends.postgresql.gate import gate
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 from tests.backends import postgresql
-from tests.backends.postgresql import Cluster, Running
+from tests.backends.postgresql import PostgreSQLBackendCluster, Running
 from tests.waiting import wait_until
 
 LONG = pytest.mark.long("scenarios")
@@ -39,7 +39,7 @@ SLOW = "SELECT count(*) FROM generate_series(1, 100000) AS a, generate_series(1,
 
 @pytest.fixture(scope="module")
 def shared(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as made:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, TABLES)) as made:
         yield made
 
 

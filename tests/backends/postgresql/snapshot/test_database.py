@@ -165,7 +165,7 @@ def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
 def test_a_transaction_in_the_way_of_a_snapshot_is_cancelled_and_told_of_a_conflict(django_db_blocker, tmp_path):
     """This needs a primary, because its closed gate is what tells this from an administrator's termination."""
     services.program("pg_dump")
-    with django_db_blocker.unblock(), closing(postgresql.Cluster(1, postgresql.SCHEMA)) as cluster:
+    with django_db_blocker.unblock(), closing(postgresql.PostgreSQLBackendCluster(1, postgresql.SCHEMA)) as cluster:
         host, path = cluster.primary, tmp_path / "snapshot"
         host.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
         host.replica.connection.execute("UPDATE raftlog_appliedindex SET applied_term = 1, cluster_id = %s", [CLUSTER])

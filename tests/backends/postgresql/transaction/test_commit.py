@@ -19,7 +19,7 @@ from raftlog.exceptions.database import (
     TransactionOutcomeUnknown,
 )
 from raftlog.operations.divergence.scan import Scanner
-from tests.backends.postgresql import SCHEMA, Cluster, connect
+from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 from tests.waiting import wait_until
 
 ADD = "UPDATE worded SET n = n + 1 WHERE word = 'a'"
@@ -31,7 +31,10 @@ UNPREPARED = "CREATE TEMP TABLE scratch (a int)"
 
 @pytest.fixture
 def cluster(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(3, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as made:
+    with (
+        django_db_blocker.unblock(),
+        closing(PostgreSQLBackendCluster(3, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as made,
+    ):
         yield made
         made.assert_equal()
         for host in made.hosts:
@@ -131,7 +134,10 @@ def test_truncate_removes_the_rows_that_a_policy_hides(cluster):
 
 
 def test_a_host_that_cannot_apply_its_own_commit_does_not_claim_that_nothing_was_changed(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as cluster:
+    with (
+        django_db_blocker.unblock(),
+        closing(PostgreSQLBackendCluster(2, f"{SCHEMA}INSERT INTO worded VALUES ('a', 0)")) as cluster,
+    ):
         primary, follower = cluster.hosts
         follower.catch_up()
         follower.replica.connection.execute("SET LOCAL raftlog.capture = off; UPDATE worded SET n = 7")

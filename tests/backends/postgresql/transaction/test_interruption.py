@@ -13,7 +13,7 @@ from raftlog.apply.transactions.write_set import Abort, decode_write_set
 from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.transaction import interruption
 from raftlog.exceptions.database import TransactionNotProposed
-from tests.backends.postgresql import SCHEMA, Cluster, Host
+from tests.backends.postgresql import SCHEMA, Host, PostgreSQLBackendCluster
 from tests.waiting import wait_until
 
 TABLES = f"""{SCHEMA}
@@ -47,7 +47,7 @@ class Timeout(BaseException):
 
 @pytest.fixture(scope="module")
 def shared(django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(2, TABLES)) as cluster:
+    with django_db_blocker.unblock(), closing(PostgreSQLBackendCluster(2, TABLES)) as cluster:
         yield cluster
 
 

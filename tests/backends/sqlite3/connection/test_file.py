@@ -15,7 +15,7 @@ from raftlog.exceptions.database import DatabaseMissing, DatabaseReplaced
 from tests.apply.conftest import default_database
 from tests.apply.log import batch, configuration
 from tests.apply.machines import new_machine
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import SCHEMA
 from tests.backends.sqlite3.files import replace
 
@@ -44,7 +44,7 @@ def machine(unmade):
 @pytest.fixture
 def host(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        cluster = Cluster(tmp_path, 1)
+        cluster = SQLiteBackendCluster(tmp_path, 1)
         host = cluster.hosts[0]
         with host.connection.cursor() as cursor:
             cursor.executescript(SCHEMA)

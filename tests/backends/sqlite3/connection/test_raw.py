@@ -11,7 +11,7 @@ from django.db.backends.sqlite3.base import DatabaseWrapper as StockWrapper
 from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3.connection.raw import Connection
 from raftlog.exceptions.database import NotReplicable
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import SCHEMA, contents
 
 INSERT = "INSERT INTO plain VALUES (1, 'one')"
@@ -30,7 +30,7 @@ def test_every_member_of_the_class_has_been_classified():
 @pytest.fixture
 def hosts(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        cluster = Cluster(tmp_path, 2)
+        cluster = SQLiteBackendCluster(tmp_path, 2)
         cluster.hosts[0].script(SCHEMA + "INSERT INTO worded VALUES ('first', 1)")
         yield cluster.hosts
         cluster.assert_equal()

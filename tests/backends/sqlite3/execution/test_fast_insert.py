@@ -17,7 +17,7 @@ from raftlog.apply.transactions.write_set import FAST_PATH, decode_write_set, is
 from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.execution.fast_insert import Unpredictable, stored_value
 from raftlog.backends.sqlite3.schema.columns import affinity
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.sqlite3.models import Leaf, Sort, assert_whole
 
 TYPES = (
@@ -63,7 +63,7 @@ class Tea(models.Model):
 @pytest.fixture
 def cluster(tmp_path, django_db_blocker):
     with django_db_blocker.unblock():
-        made = Cluster(tmp_path, 2)
+        made = SQLiteBackendCluster(tmp_path, 2)
         with made.hosts[0].connection.schema_editor() as editor:
             editor.create_model(Sort)
             editor.create_model(Tea)

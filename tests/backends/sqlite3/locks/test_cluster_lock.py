@@ -7,11 +7,11 @@ import pytest
 
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions import WriteLockLost
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 
 
 def test_two_holders_do_not_both_commit_even_if_their_rows_differ(tmp_path, django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 2)) as cluster:
+    with django_db_blocker.unblock(), closing(SQLiteBackendCluster(tmp_path, 2)) as cluster:
         cut_off, other = cluster.hosts
         cut_off.run("CREATE TABLE t (a integer PRIMARY KEY)")
         cut_off.run("CREATE TABLE u (a integer PRIMARY KEY)")
@@ -29,7 +29,7 @@ def test_two_holders_do_not_both_commit_even_if_their_rows_differ(tmp_path, djan
 
 def test_a_schema_editor_that_loses_the_lock_after_its_commit_succeeds(tmp_path, django_db_blocker):
     """The editor switches foreign keys on again after its commit, while it still counts as the holder."""
-    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 1)) as cluster:
+    with django_db_blocker.unblock(), closing(SQLiteBackendCluster(tmp_path, 1)) as cluster:
         (host,) = cluster.hosts
         held = Mock(loss="", claim=Mock(is_schema_lock=True))
         host.take_write_lock = lambda *arguments, **kind: held
@@ -47,7 +47,7 @@ def test_a_schema_editor_that_loses_the_lock_after_its_commit_succeeds(tmp_path,
 def test_only_a_transaction_that_is_certified_against_all_rows_has_no_read_set(
     tmp_path, django_db_blocker, begin, is_schema_lock, has_read_set
 ):
-    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 2)) as cluster:
+    with django_db_blocker.unblock(), closing(SQLiteBackendCluster(tmp_path, 2)) as cluster:
         host, other = cluster.hosts
         host.run("CREATE TABLE t (a integer PRIMARY KEY)")
         host.run("CREATE TABLE u (a integer PRIMARY KEY)")

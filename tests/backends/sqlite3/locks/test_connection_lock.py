@@ -11,7 +11,7 @@ from django.db import transaction
 from raftlog.backends.sqlite3.locks.watchdog import watchdog
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.client.effects import Effects
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import SCHEMA
 
 
@@ -22,7 +22,7 @@ def is_used_by_this_thread(local: Transaction) -> bool:
 def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
     """SQLite asks the authorizer about each statement, and calls a function for each row: both look at the lock."""
     with django_db_blocker.unblock():
-        cluster = Cluster(tmp_path, 1)
+        cluster = SQLiteBackendCluster(tmp_path, 1)
         (host,) = cluster.hosts
         with host.connection.cursor() as cursor:
             cursor.executescript(SCHEMA)

@@ -13,7 +13,7 @@ from raftlog.apply.transactions.write_set import UPDATE, Addition, decode_write_
 from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.sqlite3.models import assert_whole
 from tests.backends.sqlite3.pauses import be_paused, elsewhere
 
@@ -40,7 +40,7 @@ class Tally(models.Model):
 def cluster(tmp_path, django_db_blocker, monkeypatch):
     monkeypatch.setattr("raftlog.backends.sqlite3.optimistic.hold_limit.HOLD_LIMIT", 60.0)
     with django_db_blocker.unblock():
-        made = Cluster(tmp_path, 2)
+        made = SQLiteBackendCluster(tmp_path, 2)
         with made.hosts[0].connection.schema_editor() as editor:
             editor.create_model(Tally)
         made.hosts[0].run(ROWS)

@@ -17,7 +17,7 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from raftlog.operations.divergence.digest import Digest, PinnedReader
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import contents
 from tests.seeds import seeds
 
@@ -91,7 +91,7 @@ WORDS = ("tea", "coffee", "naïve ☕", "hot milk", "END; BEGIN", "", None, "it'
 
 @pytest.fixture
 def cluster(tmp_path, django_db_blocker):
-    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 2)) as made:
+    with django_db_blocker.unblock(), closing(SQLiteBackendCluster(tmp_path, 2)) as made:
         made.hosts[0].script(NOTES)
         yield made
 

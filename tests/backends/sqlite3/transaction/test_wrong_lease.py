@@ -10,7 +10,7 @@ from raftlog.client.effects import Effects
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.server.lease_page import Lease
 from raftlog.utils.staleness import local_reads
-from tests.backends.cluster import Cluster
+from tests.backends.cluster import SQLiteBackendCluster
 
 RESTORE = "UPDATE t SET v = 'old' WHERE id = 1"
 
@@ -18,7 +18,7 @@ RESTORE = "UPDATE t SET v = 'old' WHERE id = 1"
 @pytest.fixture
 def behind(tmp_path, django_db_blocker):
     """A host that lacks an update and an insert, and whose lease marks no table."""
-    with django_db_blocker.unblock(), closing(Cluster(tmp_path, 2)) as cluster:
+    with django_db_blocker.unblock(), closing(SQLiteBackendCluster(tmp_path, 2)) as cluster:
         host, other = cluster.hosts
         other.run("CREATE TABLE t (id integer PRIMARY KEY, v text)")
         other.run("INSERT INTO t VALUES (1, 'old')")

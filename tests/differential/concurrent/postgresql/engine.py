@@ -28,7 +28,8 @@ from tests.differential.steps import Step
 from tests.processes.postgresql_databases import cluster_of, node_databases, recreate_database
 
 WAITS: Final = "waits"
-# The kind of a difference that docs/compatibility.md lists. tests/backends/postgresql/transaction/test_commit.py has one of each.
+# The kind of a difference that docs/compatibility.md lists.
+# tests/backends/postgresql/transaction/test_commit.py has one of each.
 DOCUMENTED: Final = "documented"
 CANNOT_PREPARE: Final = "NotReplicable 0A000"
 TIMED_OUT: Final = "OperationalError 55P03"
