@@ -7,7 +7,7 @@ from raftlog.utils import clock
 
 
 def wait_until(condition: Callable[[], Any], what: str = "", timeout: float = 120.0) -> Any:
-    """Call `condition` until its value is true, and return that. `what` says in a failure what did not come to pass."""
+    """Call `condition` until its value is true, and return that. `what` says in a failure what did not happen."""
     began = clock.monotonic()
     while not (found := condition()):
         waited = clock.monotonic() - began

@@ -78,7 +78,7 @@ def test_an_unknown_entry_stops_apply_with_all_before_it_applied_and_its_session
         assert sessions.find(SESSION).acknowledged_below == 0
 
 
-def test_a_node_that_meets_an_unknown_entry_stands_still_until_it_is_stopped(sqlite):
+def test_a_node_that_meets_an_unknown_entry_applies_nothing_until_it_is_stopped(sqlite):
     """The process keeps running: it votes, keeps the log, and reports the entry that it cannot apply."""
     machine = new_machine("default")
     was_reported = threading.Event()

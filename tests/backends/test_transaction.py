@@ -1,4 +1,4 @@
-"""Several hosts write at once, and apply the log at their own pace. All come to the same rows, and none is lost."""
+"""Several hosts write at once, and apply the log at their own pace. All end with the same rows, and lose none."""
 
 import random
 

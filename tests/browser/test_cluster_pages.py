@@ -266,7 +266,7 @@ def test_without_javascript_the_pages_show_the_state(browser, all_up):
 
 
 def test_no_page_has_serious_accessibility_findings_or_scrolls_sideways_on_a_phone(browser, all_up):
-    """In the dark, the colours alone are others."""
+    """Dark mode changes only the colours."""
     from axe_playwright_python.sync_playwright import Axe
 
     tab = open_tab(browser, all_up.followers[0])

@@ -227,7 +227,7 @@ def test_the_writes_of_concurrent_threads_are_all_applied(node):
     assert_fingerprints(node)
 
 
-def test_a_function_that_proposed_a_command_is_not_run_again(node):
+def test_a_function_that_proposed_a_command_is_not_retried(node):
     restock_good.propose(name="ale", amount=1)
     runs = []
 

@@ -65,7 +65,7 @@ def insert(database):
         database.run("INSERT INTO plain VALUES (1, 1)")
 
 
-def test_a_function_is_run_again_after_a_conflict(database):
+def test_a_function_is_retried_after_a_conflict(database):
     conflicts(database, 3)
     runs = []
 
@@ -88,7 +88,7 @@ def test_a_function_that_always_conflicts_raises_the_conflict(database):
 
 
 @pytest.mark.parametrize("final", ["entry", "command", "other alias"])
-def test_a_function_with_a_final_effect_is_not_run_again(database, final):
+def test_a_function_with_a_final_effect_is_not_retried(database, final):
     runs = []
 
     @retry_on_conflict
@@ -304,7 +304,7 @@ def words(database):
 
 
 @requests_settings
-def test_a_request_is_run_again_with_its_uploads(database):
+def test_a_request_is_retried_with_its_uploads(database):
     conflicts(database, 2)
     response = post("/form/", {"word": "w", "file": SimpleUploadedFile("f.txt", b"content")})
     assert response.content == b"fine"
@@ -313,7 +313,7 @@ def test_a_request_is_run_again_with_its_uploads(database):
 
 
 @requests_settings
-def test_a_streaming_response_is_not_run_again(database):
+def test_a_streaming_response_is_not_retried(database):
     conflicts(database, 1)
     response = Client().get("/stream/")
     with pytest.raises(TransactionConflict):
@@ -384,7 +384,7 @@ def test_each_attempt_of_a_rest_framework_view_gets_the_data(database, send, kin
 
 
 @pytest.mark.parametrize("url", ["/swallow/200/", "/swallow/400/", "/swallow-async/", "/own-loop/"])
-def test_a_request_whose_view_hides_the_conflict_is_run_again(database, send, url):
+def test_a_request_whose_view_hides_the_conflict_is_retried(database, send, url):
     conflicts(database, 1)
     assert send(url).content == b"fine"
     assert (RUNS, words(database)) == (["runs"] * 2, ["word"])
@@ -523,14 +523,14 @@ def test_select_for_update_takes_no_lock_as_on_sqlite(database, write_locks):
 
 
 @pytest.mark.parametrize("sql", [INSERT, UPDATE])
-def test_a_single_statement_takes_the_write_lock_when_it_is_run_again(database, write_locks, sql):
+def test_a_single_statement_takes_the_write_lock_when_it_is_retried(database, write_locks, sql):
     events = write_locks(conflicts=2)
     database.run(sql)
     assert events == ["commit", "write lock", "commit", "end", "write lock", "commit", "end"]
 
 
 @pytest.mark.parametrize("sql", ["UPDATE worded SET n = 5 WHERE word = 'none'", "INSERT INTO worded VALUES ('w', 1)"])
-def test_a_single_statement_that_fails_or_changes_nothing_is_run_again_with_the_write_lock(database, write_locks, sql):
+def test_a_single_statement_that_fails_or_changes_nothing_is_retried_with_the_write_lock(database, write_locks, sql):
     """It may have missed a commit that this host has not applied, or that the lock's holder is about to make."""
     events = write_locks()
     with pytest.raises(IntegrityError) if "INSERT" in sql else nullcontext():

@@ -49,7 +49,7 @@ def test_a_repeat_of_another_process_gets_the_recorded_result_and_is_not_run(nai
     assert take(idempotency_scope="ann") == 91
 
 
-def test_a_key_stands_for_what_was_asked_and_for_nothing_else(nails, table):
+def test_a_key_is_valid_only_for_the_request_that_first_used_it(nails, table):
     take()
     with pytest.raises(IdempotencyKeyReused, match="'k' was used before"):
         take(quantity=4)

@@ -34,7 +34,7 @@ def names():
     return sorted(Item.objects.values_list("name", flat=True))
 
 
-def test_automatic_keys_the_clock_random_values_and_signals_work(leader, declare):
+def test_auto_increment_keys_the_clock_random_values_and_signals_work(leader, declare):
     def shelve(instance, **_):
         Shelf.objects.create(code=uuid.uuid4().hex[:20], item_name=instance)
 

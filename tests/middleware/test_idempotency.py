@@ -386,7 +386,7 @@ def answer_commits_with(*answers):
     connection.local_transaction.log = AnsweringLog(*answers)
 
 
-def test_a_request_that_conflicts_is_run_again():
+def test_a_request_that_conflicts_is_retried():
     answer_commits_with(ApplyResult(ApplyStatus.CONFLICT, "a conflict that the test made"))
     assert post().content == b'{"made": 1}'
     assert len(RUNS) == 2
@@ -488,7 +488,7 @@ def test_a_subclass_can_choose_the_scope():
     assert IdempotencyKey.objects.get().scope == "all"
 
 
-def test_a_view_that_takes_a_lock_can_be_run_again():
+def test_a_view_that_takes_a_lock_can_be_retried():
     """A lock's answer is true only for a moment. The repeated view asks for the lock again, and gets a new answer."""
     with connection.schema_editor() as editor:
         for model in apps.get_app_config("raftlog_locks").get_models():

@@ -99,7 +99,7 @@ def test_a_frame_that_is_refused_is_counted_by_its_reason(cluster):
     assert value(families, "raftlog_snapshot_steps_total", step="pull", outcome="done") == 0
 
 
-def test_only_who_may_sees_them(cluster):
+def test_only_authorized_clients_see_the_metrics(cluster):
     address = f"{cluster['b'].http_address}/raft/metrics"
     assert get(address)[0] == 403
     assert get(address, Authorization="Bearer wrong")[0] == 403

@@ -61,7 +61,7 @@ def assert_equal(cluster):
     assert all(other == found[0] for other in found[1:])
 
 
-def test_who_needs_entries_that_are_gone_gets_a_snapshot(cluster):
+def test_a_node_that_needs_compacted_entries_gets_a_snapshot(cluster):
     copy = cluster.directory / "copy"
     with sqlite3.connect(cluster["a"].database) as source, sqlite3.connect(copy) as target:
         source.backup(target)

@@ -1,4 +1,4 @@
-"""Three nodes that come to speak wss, with certificates on both sides."""
+"""Three nodes that switch to wss, with certificates on both sides."""
 
 import json
 

@@ -12,7 +12,7 @@ from raftlog.raft.server.monitor import Monitor, MonitorCondition
 
 
 class WouldWait(AssertionError):
-    """A real thread would wait here. The simulation must never come to this."""
+    """A real thread would wait here. The simulation must never get here."""
 
 
 class SimulatedCondition(MonitorCondition):

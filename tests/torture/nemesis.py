@@ -287,7 +287,7 @@ class Nemesis:
                 self._sick_primaries.poll()
 
     def _switch(self, strike: Strike, now: float) -> None:
-        """Switch a fault that comes and goes on or off."""
+        """Turn an intermittent fault on or off."""
         name = strike.victims[0]
         shortest, longest = TURNING[strike.kind]
         strike.switches_at = now + self._rng.uniform(shortest, longest)

@@ -126,7 +126,7 @@ def compare_databases(databases: Mapping[str, Path]) -> tuple[list[str], int]:
         if len(set(applied.values())) == 1:
             break
         if clock.monotonic() >= deadline:
-            return [f"the databases stand at different entries after {STABLE_WITHIN:g} s: {applied}"], 0
+            return [f"the databases are at different entries after {STABLE_WITHIN:g} s: {applied}"], 0
         clock.sleep(0.5)
     names = list(dumps)
     first = dumps[names[0]][1]

@@ -19,7 +19,7 @@ def snapshot_of(path, **keywords):
     return snapshots.make_snapshot(ALIAS, path, lambda index, term: LogBase(index=index, term=term), **keywords)
 
 
-def stand_at(database, index, cluster_id=CLUSTER):
+def set_applied_index(database, index, cluster_id=CLUSTER):
     with database.connection.applying():
         ensure_tables(ALIAS)
     with postgresql.connect(database.connection.settings_dict) as raw:

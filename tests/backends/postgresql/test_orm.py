@@ -181,7 +181,7 @@ def test_another_statement_sees_new_rows_and_a_rollback_drops_them(cluster):
     assert_nothing_was_refused(cluster)
 
 
-def test_texts_that_a_collation_takes_for_equal_raise_an_integrity_error(cluster):
+def test_texts_that_are_equal_under_a_collation_raise_an_integrity_error(cluster):
     cluster.hosts[0].run(
         "CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level2', deterministic = false); "
         "ALTER TABLE herb ALTER name TYPE varchar(9) COLLATE loose"

@@ -1,4 +1,4 @@
-"""Several PostgreSQL hosts write at once, and apply the log at their own pace. All come to the same rows."""
+"""Several PostgreSQL hosts write at once, and apply the log at their own pace. All end with the same rows."""
 
 import random
 import threading

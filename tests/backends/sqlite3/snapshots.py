@@ -19,12 +19,12 @@ def replicated(make_database):
     database = make_database()
     with database.connection.applying():
         ensure_tables(ALIAS)
-        stand_at(database, 7)
+        set_applied_index(database, 7)
     database.run("INSERT INTO parent (name, rank) VALUES ('first', 1)")
     return database
 
 
-def stand_at(database, index, cluster_id="c" * 32):
+def set_applied_index(database, index, cluster_id="c" * 32):
     with database.connection.applying() as port, transaction.atomic(using=ALIAS):
         database.run(
             "UPDATE raftlog_appliedindex SET applied_index = %s, applied_term = 1, cluster_id = %s", index, cluster_id

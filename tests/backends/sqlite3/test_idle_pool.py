@@ -56,8 +56,8 @@ def test_the_next_connection_writes_without_new_triggers(host):
     assert host.connection.local_transaction.capture.installed is numbers
 
 
-def test_a_kept_connection_is_used_by_only_one_thread(host):
-    kept_one = host.connection.connection
+def test_a_pooled_connection_is_used_by_only_one_thread(host):
+    pooled = host.connection.connection
     host.connection.close()
     both_open, raw = threading.Barrier(2), []
 
@@ -72,7 +72,7 @@ def test_a_kept_connection_is_used_by_only_one_thread(host):
         thread.start()
     for thread in threads:
         thread.join()
-    assert raw.count(kept_one) == 1
+    assert raw.count(pooled) == 1
     assert len(raw) == 2
 
 
@@ -126,7 +126,7 @@ def test_settings_of_one_request_do_not_reach_the_next(host):
     assert host.run("PRAGMA query_only") == [(0,)]
 
 
-def test_a_connection_is_kept_although_a_signal_receiver_changes_its_settings(host):
+def test_a_connection_is_pooled_although_a_signal_receiver_changes_its_settings(host):
     def set_up(connection, **_):
         connection.cursor().execute("PRAGMA cache_size = 100")
 

@@ -18,7 +18,7 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import BLOCK_BYTES
 from tests.backends.conftest import ALIAS, make_database
-from tests.backends.sqlite3.snapshots import replicated, snapshot_of, stand_at
+from tests.backends.sqlite3.snapshots import replicated, set_applied_index, snapshot_of
 
 __all__ = ["make_database", "replicated"]  # fixtures
 
@@ -73,7 +73,7 @@ def test_a_transaction_that_read_before_a_snapshot_of_an_older_state_conflicts_w
 
 def test_a_transaction_that_read_before_a_snapshot_of_another_cluster_conflicts(replicated, tmp_path):
     snapshot_of(replicated, tmp_path / "snapshot")
-    stand_at(replicated, 7, "d" * 32)
+    set_applied_index(replicated, 7, "d" * 32)
     replicated.connection.close()
     with pytest.raises(TransactionConflict, match="another snapshot of the database was installed"):
         read_install_write(replicated, tmp_path / "snapshot", ["first"])
@@ -124,7 +124,7 @@ def test_a_process_killed_at_any_step_of_an_install_leaves_the_old_or_the_new_da
     header = snapshot_of(replicated, tmp_path / "snapshot")
     replicated.run("DELETE FROM plain")
     replicated.run("INSERT INTO plain VALUES ('old', 0)")
-    stand_at(replicated, 9)
+    set_applied_index(replicated, 9)
     connections.close_all()  # the child process must inherit no connection
 
     # The check of the file reports progress for each block, then each step does.

@@ -83,7 +83,7 @@ class FakeMember:
 
     @property
     def hashes(self):
-        """As ClusterDigest notes them: only at the entries where the nodes of these tests stand."""
+        """As ClusterDigest notes them: only at the entries that the nodes of these tests have reached."""
         return {at: self.values[at - 1].encode() for at in (6, 9) if at <= len(self.values)}
 
     def ask(self, name, arguments):

@@ -1,1 +1,1 @@
-"""The app of test_divergence.py. Its commands are not deterministic, so that the hosts come to differ."""
+"""The app of test_divergence.py. Its commands are not deterministic, so that the hosts diverge."""

@@ -60,7 +60,7 @@ class Operator:
             assert pattern(text).search(printed), f"{text!r} is not in:\n{printed}"
 
     def _is_told(self, conditions: list[dict[str, Any]], failure: Failure) -> bool:
-        """Keeps the steps that stand below these words."""
+        """Keeps the steps that are below these words."""
         words = pattern(failure.words)
         told = [each for each in conditions if words.search(f"{each['node_id']} {each['text']}")]
         self.steps = [(step["on"], step["run"]) for each in told for step in each["steps"]]

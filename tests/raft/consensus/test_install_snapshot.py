@@ -380,7 +380,7 @@ def test_an_offer_to_another_incarnation_is_ignored():
 # A database that is behind its own log
 
 
-def test_a_server_whose_database_is_lost_votes_and_takes_entries_but_never_stands():
+def test_a_server_whose_database_is_lost_votes_and_takes_entries_but_is_never_a_candidate():
     cluster = left_behind()
     cluster.partition("abc")
     cluster.disks["b"].database = 0

@@ -41,10 +41,10 @@ class Call:
 
 @dataclass(slots=True)
 class Attempt:
-    """One transaction, or (`alone`) statements outside of one, which may become several entries."""
+    """One transaction, or (`in_autocommit`) statements outside of one, which may become several entries."""
 
     who: str
-    alone: bool = False
+    in_autocommit: bool = False
     foreign_keys_off: bool = False
     calls: list[Call] = field(default_factory=list)
     # The applied index of the state that the transaction saw. -1 if it did not reach its end.

@@ -136,10 +136,10 @@ class SqlClient:
             if kind < 0.6:
                 program.together([steps.read_all], immediate=kind < 0.4)
             else:
-                (program.alone if kind < 0.8 else program.in_loop)(steps.read_all)
+                (program.in_autocommit if kind < 0.8 else program.in_loop)(steps.read_all)
         elif rng.random() < profile.ticket_share:
             if kind < 0.3:
-                program.alone(rng.choice(steps.TICKETS))
+                program.in_autocommit(rng.choice(steps.TICKETS))
             else:
                 program.together(rng.choices(steps.TICKETS, k=rng.choice((1, 1, 2))), immediate=immediate)
         elif kind < profile.schema_share / 5:
@@ -147,7 +147,7 @@ class SqlClient:
         elif kind < profile.schema_share:
             program.together([rng.choice(steps.SCHEMA_STEPS)])
         elif kind < profile.schema_share + 0.2:
-            program.alone(rng.choice(steps.ALONE))
+            program.in_autocommit(rng.choice(steps.IN_AUTOCOMMIT))
         else:
             used = self.workload.keys.allocate(self.keys_rng)
             program.together(steps.some_steps(rng, 6), immediate=immediate, used=used)

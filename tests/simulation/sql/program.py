@@ -73,9 +73,9 @@ class Program:
 
     # Whole transactions
 
-    def alone(self, step: Callable[[Program], None]) -> Attempt:
+    def in_autocommit(self, step: Callable[[Program], None]) -> Attempt:
         """Run the step's statements, each outside of a transaction."""
-        self.attempt.alone = True
+        self.attempt.in_autocommit = True
         if self.rng.random() < 0.1:
             self.connection.close()
         else:
@@ -84,7 +84,7 @@ class Program:
 
     def in_loop(self, step: Callable[[Program], None]) -> Attempt:
         """Run reads that begin no unit of work, as a worker's endless loop does."""
-        self.attempt.alone = True
+        self.attempt.in_autocommit = True
 
         def run() -> None:
             for seconds in self.rng.choices(((0.0,), (0.0, 0.3, 1.0, 1.0), (0.01,) * 8), (2, 1, 2))[0]:
@@ -191,7 +191,7 @@ class Program:
 
     def _guarded(self, step: Callable[[Program], None]) -> None:
         """A statement that the data refuse has changed nothing: the transaction continues."""
-        if self.attempt.alone:
+        if self.attempt.in_autocommit:
             step(self)
             return
         try:
@@ -237,7 +237,7 @@ class Program:
         if loss:
             raise Violation("a lost lock is reported", f"a statement ran after {loss}:\n{self.attempt.text()}")
         seen, simulation = self._seen(), self.client.simulation
-        if seen < self._must_see and simulation.profile.has_leases and self.attempt.alone and call.is_query:
+        if seen < self._must_see and simulation.profile.has_leases and self.attempt.in_autocommit and call.is_query:
             # The missing entries may have changed only other tables. serial.py compares the answer.
             simulation.count("queries by lease on a host that is behind")
             self.client.workload.queries_behind.setdefault(self._must_see, []).append((call, self.attempt))

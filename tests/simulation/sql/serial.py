@@ -276,7 +276,7 @@ class _Check:
         if attempt.told and attempt.command and attempt.told != self.results[attempt.entries[-1]].result:
             raise Violation("acknowledged exactly once", f"the log has another result:\n{attempt.text()}")
         least, most = {Ending.APPLIED: (1, 1), Ending.UNKNOWN: (0, 1), Ending.OPEN: (0, 1)}.get(attempt.ending, (0, 0))
-        if attempt.alone and attempt.ending is Ending.APPLIED and had_effect[-1] is False:
+        if attempt.in_autocommit and attempt.ending is Ending.APPLIED and had_effect[-1] is False:
             least, most = 0, 0  # after a conflict, the repeated statement found nothing to change
         if not least <= had_effect.count(True) <= most:
             raise Violation("acknowledged exactly once", f"its entries had an effect: {had_effect}:\n{attempt.text()}")

@@ -306,7 +306,7 @@ STEPS: Final[tuple[tuple[Step, int], ...]] = (
     (in_savepoint, 7),
 )
 # Single statements, run again by themselves while they conflict.
-ALONE: Final = (
+IN_AUTOCOMMIT: Final = (
     increment,
     bump_all,
     replace_pair,

@@ -22,7 +22,14 @@ from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
 from tests.backends import postgresql
 from tests.backends.comparison import Member, compared
-from tests.backends.postgresql.snapshots import ALIAS, CLUSTER, database, pg_dump_that_edits, snapshot_of, stand_at
+from tests.backends.postgresql.snapshots import (
+    ALIAS,
+    CLUSTER,
+    database,
+    pg_dump_that_edits,
+    set_applied_index,
+    snapshot_of,
+)
 from tests.operations.backup.file_modes import mode_of, no_umask
 
 __all__ = ["database"]  # the fixture
@@ -33,14 +40,14 @@ def names(database):
 
 
 def test_a_snapshot_restores_rows_schema_versions_and_keys_under_an_open_connection(database, tmp_path):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     header = snapshot_of(tmp_path / "snapshot")
     assert (header.vendor, header.index, header.rows["parent"]) == ("postgresql", 7, 1)
     assert verify_snapshot(tmp_path / "snapshot") == header
     with postgresql.connect(database.connection.settings_dict) as raw:
         before = postgresql.contents(raw)
 
-    stand_at(database, 9)
+    set_applied_index(database, 9)
     observers = log_for(ALIAS).observers
     observers.clear()  # the replica does not follow through the snapshot
     database.run("ALTER TABLE parent ADD COLUMN later text")
@@ -65,7 +72,7 @@ def test_a_snapshot_restores_rows_schema_versions_and_keys_under_an_open_connect
 
 
 def test_rows_that_violate_a_check_by_now_are_restored_with_that_check(database, tmp_path):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     log_for(ALIAS).observers.clear()
     database.run("""
         CREATE FUNCTION is_known(int) RETURNS bool LANGUAGE sql AS 'SELECT $1 IN (SELECT rank FROM parent)';
@@ -87,7 +94,7 @@ def test_rows_that_violate_a_check_by_now_are_restored_with_that_check(database,
 
 def test_a_database_from_a_snapshot_can_have_a_snapshot_of_its_own(database, tmp_path):
     """Make a snapshot of a database that was itself installed from one."""
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     log_for(ALIAS).observers.clear()
     database.run("CREATE EXTENSION citext")
     database.run("CREATE SCHEMA other")
@@ -113,7 +120,7 @@ def test_a_database_from_a_snapshot_can_have_a_snapshot_of_its_own(database, tmp
 
 
 def test_rewritten_definitions_are_restored_into_a_database_that_is_new_to_raftlog(database, tmp_path):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     log_for(ALIAS).observers.clear()
     database.run(
         "CREATE RULE wake AS ON INSERT TO plain DO NOTIFY work, 'rule'; CREATE VIEW unlocking AS SELECT "
@@ -131,7 +138,7 @@ def test_rewritten_definitions_are_restored_into_a_database_that_is_new_to_raftl
 @pytest.mark.parametrize("is_in_snapshot", [True, False])
 def test_an_extension_that_cannot_change_its_schema_is_there_after_a_snapshot(database, tmp_path, is_in_snapshot):
     """PostGIS is such an extension, too."""
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     log_for(ALIAS).observers.clear()
     snapshot_of(tmp_path / "without")
     database.run("CREATE EXTENSION xml2")
@@ -193,9 +200,9 @@ def installed(path, alias=ALIAS):
 
 
 def test_a_failed_install_leaves_the_database_as_it_was(database, tmp_path, monkeypatch):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     snapshot_of(tmp_path / "snapshot")
-    stand_at(database, 9)
+    set_applied_index(database, 9)
     database.run("UPDATE parent SET name = 'newer'")
 
     def fails(*arguments):
@@ -223,7 +230,7 @@ def test_an_installation_leaves_the_other_databases_of_the_server_alone(database
 
 def with_functions(database):
     """A table whose CHECK, indexes and generated column call functions that call others without naming a schema."""
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     log_for(ALIAS).observers.clear()
     with postgresql.connect(database.connection.settings_dict) as raw:
         raw.execute(
@@ -329,7 +336,7 @@ def test_a_dry_run_finds_what_the_server_cannot_load_and_changes_nothing(databas
 
 
 def test_a_reader_never_finds_the_tables_of_an_installed_snapshot_empty(database, tmp_path):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     snapshot_of(tmp_path / "snapshot")
     with postgresql.connect(database.connection.settings_dict) as raw:
         database.connection.begin_consistent(raw)
@@ -339,7 +346,7 @@ def test_a_reader_never_finds_the_tables_of_an_installed_snapshot_empty(database
 
 
 def test_the_nodes_connections_write_although_the_projects_are_read_only(database, tmp_path):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     database.connection.close()
     database.connection.settings_dict["OPTIONS"]["options"] = "-c default_transaction_read_only=on"
     snapshot_of(tmp_path / "snapshot")

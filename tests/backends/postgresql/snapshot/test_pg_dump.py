@@ -9,14 +9,14 @@ from raftlog.backends.postgresql.snapshot import database as module
 from raftlog.backends.postgresql.snapshot import pg_dump
 from raftlog.exceptions import SnapshotError
 from raftlog.snapshots import make as snapshots
-from tests.backends.postgresql.snapshots import ALIAS, database, snapshot_of, stand_at
+from tests.backends.postgresql.snapshots import ALIAS, database, set_applied_index, snapshot_of
 from tests.operations.backup.file_modes import mode_of
 
 __all__ = ["database"]  # the fixture
 
 
 def test_a_missing_program_is_named_with_the_package_that_has_it(database, tmp_path, monkeypatch):
-    stand_at(database, 7)
+    set_applied_index(database, 7)
     monkeypatch.setattr(pg_dump.shutil, "which", lambda name: None)
     with pytest.raises(SnapshotError, match=r"pg_dump is not installed.*postgresql-client"):
         snapshot_of(tmp_path / "snapshot")

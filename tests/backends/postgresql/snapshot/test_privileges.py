@@ -16,7 +16,7 @@ from raftlog.snapshots import make as snapshots
 from tests import services
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_roles
-from tests.backends.postgresql.snapshots import ALIAS, pg_dump_that_edits, snapshot_of, stand_at
+from tests.backends.postgresql.snapshots import ALIAS, pg_dump_that_edits, set_applied_index, snapshot_of
 
 SCHEMA = """
 SET ROLE {site};
@@ -59,7 +59,7 @@ def host(django_db_blocker, monkeypatch):
         log = postgresql.NodeLike()  # so that the node's role is used
         admin.execute(SCHEMA.format(**vars(names)))
         with closing(postgresql.Running(ALIAS, settings, log)) as database:
-            stand_at(database, 7)
+            set_applied_index(database, 7)
             yield SimpleNamespace(roles=names, admin=admin, database=database, settings=node)
 
 

@@ -106,7 +106,7 @@ def test_a_transaction_that_blocks_a_command_for_long_is_ended(other, monkeypatc
     other.close()
 
 
-def test_a_call_that_conflicts_with_a_transaction_is_run_again_and_loses_no_update(leader, declare):
+def test_a_call_that_conflicts_with_a_transaction_is_retried_and_loses_no_update(leader, declare):
     commands.add_item.propose(name="nail", stock=0)
     has_read, may_write, seen = threading.Event(), threading.Event(), []
 

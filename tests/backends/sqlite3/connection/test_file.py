@@ -75,7 +75,7 @@ def rename(path):
     shutil.move(path, path.with_suffix(".moved"))
 
 
-def test_an_idle_connection_goes_over_to_the_file_that_replaced_its_own(host):
+def test_an_idle_connection_switches_to_the_file_that_replaced_its_own(host):
     assert host.run("SELECT word FROM worded") == [("old",)]
     replace(host.path)
     assert host.run("SELECT word FROM worded") == [("new",)]

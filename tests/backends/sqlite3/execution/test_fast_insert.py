@@ -107,7 +107,7 @@ def test_a_row_with_every_kind_of_field_is_proposed_as_it_is(cluster):
     assert_whole(cluster)
 
 
-def test_errors_are_those_of_the_ordinary_way(cluster):
+def test_errors_are_the_same_as_without_the_fast_path(cluster):
     host = cluster.hosts[0]
     Leaf.objects.using(host.name).create(name="green")
     with pytest.raises(IntegrityError, match="UNIQUE constraint failed"):
@@ -185,7 +185,7 @@ def test_a_trigger_that_another_host_has_made_fires(cluster):
     assert_whole(cluster)
 
 
-def test_a_row_that_a_search_table_follows_is_not_tried(cluster):
+def test_a_row_that_a_virtual_table_indexes_skips_the_fast_path(cluster):
     one, two = cluster.hosts
     one.run("CREATE VIRTUAL TABLE search USING fts5(name)")
     one.run(
@@ -211,7 +211,7 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
         Leaf.objects.using(two).create(name="a")
     Leaf.objects.using(two).filter(pk=leaf.pk).delete()
     Sort.objects.using(two).filter(pk=sort.pk).delete()
-    # This host does not know yet that the sort is gone. The log refuses the row, and the ordinary way says why.
+    # This host does not know yet that the sort is gone. The log refuses the row, and the normal path says why.
     with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
         Leaf.objects.using(one).create(sort=sort, name="b")
     Leaf.objects.using(one).create(name="a")
@@ -241,7 +241,7 @@ def test_what_a_field_writes_before_its_row_is_checked_as_ever(cluster, monkeypa
     assert_whole(cluster)
 
 
-def test_an_uncertain_row_goes_the_ordinary_way(cluster):
+def test_an_unpredictable_row_skips_the_fast_path(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TABLE kept (name varchar(9) NOT NULL PRIMARY KEY ON CONFLICT IGNORE)")
 

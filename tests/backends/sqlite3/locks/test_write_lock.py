@@ -238,7 +238,7 @@ def test_in_a_test_database_a_writer_waits_for_the_timeout_and_can_continue_afte
     assert database.run("SELECT a FROM plain") == [(2,)]
 
 
-def test_who_may_not_write_the_database_is_told_so(tmp_path, monkeypatch):
+def test_a_user_without_write_permission_gets_a_clear_error(tmp_path, monkeypatch):
     def refused(path, database):
         raise PermissionError(13, "Permission denied", path)
 

@@ -131,7 +131,7 @@ def undone(host):
         (sell, "CREATE UNIQUE INDEX later ON tally (id, sold)"),
     ],
 )
-def test_whatever_the_transaction_has_observed_must_still_hold(cluster, mine, meanwhile, is_paused):
+def test_the_read_set_of_a_transaction_with_additions_is_still_certified(cluster, mine, meanwhile, is_paused):
     one, two = cluster.hosts
     two.run(meanwhile) if isinstance(meanwhile, str) else meanwhile(two)
     with Effects(), pytest.raises(TransactionConflict), transaction.atomic(one.name):  # noqa: PT012

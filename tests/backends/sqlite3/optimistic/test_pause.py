@@ -83,7 +83,7 @@ def test_foreign_keys_stay_deferred_although_sqlite_ends_that_at_each_rollback(c
 
 
 @pytest.mark.parametrize("function", ["changes()", "LAST_INSERT_ROWID ()"])
-def test_a_function_that_would_report_on_the_redo_makes_the_transaction_run_again(cluster, function):
+def test_a_function_that_would_report_on_the_redo_causes_a_retry(cluster, function):
     host, results = cluster.hosts[0], []
 
     @retry_on_conflict

@@ -62,11 +62,11 @@ NEW = (INSERT, 50, "zoe", 50, 1)
         ((BY_TEAM, 7), ("DROP INDEX person_team",), False),
     ],
 )
-def test_who_looked_for_a_value_conflicts_with_who_wrote_it(hosts, read, other, commits):
+def test_a_lookup_of_a_value_conflicts_with_a_write_of_that_value(hosts, read, other, commits):
     assert commits_after(hosts, read, NEW, other) is commits
 
 
-def test_an_entry_of_many_rows_marks_all_values(hosts):
+def test_an_entry_of_many_rows_counts_as_changing_all_values(hosts):
     one, two = hosts
     one.run("BEGIN")
     one.run(BY_NAME, "nobody")

@@ -9,7 +9,7 @@ from raftlog.backends.sqlite3.schema.computed import computed_values
 from raftlog.operations.divergence.cluster_digest import DIFFERENT, IDENTICAL, difference_lines, sentence
 from tests.backends.comparison import Member, compared
 from tests.backends.sqlite3.prices import INDEX, PLAIN, STORED, release, with_prices
-from tests.backends.sqlite3.snapshots import replicated, stand_at
+from tests.backends.sqlite3.snapshots import replicated, set_applied_index
 
 __all__ = ["release", "replicated"]  # fixtures
 
@@ -17,10 +17,10 @@ __all__ = ["release", "replicated"]  # fixtures
 @pytest.mark.parametrize("index_of_others", [50, 51], ids=["same entry", "later entry"])
 def test_the_digest_names_generated_values_that_differ(replicated, release, request, index_of_others):
     with_prices(replicated, STORED)
-    stand_at(replicated, 50)
+    set_applied_index(replicated, 50)
     a = Member("a", replicated.connection, request)
     assert compared(a, Member("b", replicated.connection, request))["exit_code"] == IDENTICAL
-    stand_at(replicated, index_of_others)
+    set_applied_index(replicated, index_of_others)
     with closing(sqlite3.connect(replicated.connection.settings_dict["NAME"])) as other, other:
         other.create_function("due", 1, lambda net: net + 1, deterministic=True)
         other.execute("UPDATE price SET net = net WHERE id = 2")

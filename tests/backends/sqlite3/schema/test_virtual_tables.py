@@ -358,7 +358,7 @@ def test_two_hosts_never_get_the_same_rowid(cluster):
         ["CREATE TRIGGER t AFTER INSERT ON note BEGIN INSERT INTO own SELECT * FROM outer_view; END"],
     ],
 )
-def test_chance_and_clock_are_refused_wherever_they_stand(cluster, statement):
+def test_nondeterministic_functions_are_refused_in_any_position(cluster, statement):
     one = cluster.hosts[0]
     one.script(f"{OWN} CREATE VIEW dice AS SELECT random(); CREATE VIEW outer_view AS SELECT * FROM dice")
     with pytest.raises(NotReplicable, match=r"random|datetime"):
