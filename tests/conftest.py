@@ -15,7 +15,20 @@ from tests.startup import STARTUP
 from tests.tiers import is_left_out
 
 pytest_plugins = ["tests.tiers", "tests.warning_policy"]
-pytest.register_assert_rewrite("tests.raft.consensus.chaos")  # so that a failed random history shows its values
+# A failed assertion in these support modules shows its values, as one in a test module does.
+pytest.register_assert_rewrite(
+    "tests.backends.postgresql.batches",
+    "tests.backends.postgresql.jobs",
+    "tests.backends.sqlite3.models",
+    "tests.operations.divergence.databases",
+    "tests.processes.media",
+    "tests.processes.orm_site",
+    "tests.processes.postgresql_application",
+    "tests.processes.postgresql_databases",
+    "tests.processes.rejecting_site",
+    "tests.raft.consensus.chaos",
+    "tests.raft.log.sample_disk",
+)
 
 LONGEST = (
     "tests/operations/backup/test_killed.py",

@@ -1,6 +1,7 @@
 """A database with the tables of the ORM workload, for the tests of its checks."""
 
 import sqlite3
+from pathlib import Path
 
 from tests.torture.orm_rows import ACCOUNTS, BALANCE, JOINT_BALANCE
 
@@ -16,7 +17,7 @@ TABLES = """
 """
 
 
-def make_database(path, *statements):
+def make_database(path: Path, *statements: str) -> Path:
     with sqlite3.connect(path) as connection:
         connection.executescript(TABLES)
         for number in range(1, ACCOUNTS + 1):
