@@ -66,7 +66,8 @@ def sqlite_keywords():
 def test_on_sqlite():
     def facts_of(sql):
         info = describe(sql)
-        return info.kind, info.word, info.target, info.columns, info.savepoint, info.replaces, info.adds_rows_only
+        names = ("target", "columns", "savepoint", "replaces")
+        return type(info), info.kind, info.word, [getattr(info, name, None) for name in names]
 
     def is_valid(sql):
         try:

@@ -82,7 +82,7 @@ def test_keywords_in_strings_and_names_are_ignored(sql):
 def test_insert_or_fail_is_refused_in_any_spelling():
     with pytest.raises(ValueError, match="OR FAIL"):
         sqlite.describe("/**/ INSERT/**/OR /* x */ FAIL INTO t VALUES (1)")
-    assert not sqlite.describe("INSERT OR/**/REPLACE INTO t VALUES (1)").adds_rows_only
+    assert type(sqlite.describe("INSERT OR/**/REPLACE INTO t VALUES (1)")) is sqlite.WriteInfo
 
 
 def test_a_condition_in_a_comment_is_ignored():

@@ -22,7 +22,16 @@ from raftlog.backends.sqlite3.execution.fast_insert import FastInsert
 from raftlog.backends.sqlite3.execution.writer import Writer
 from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
-from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo, describe
+from raftlog.backends.sqlite3.sql.statements import (
+    BeginInfo,
+    Parameters,
+    PragmaInfo,
+    QueryInfo,
+    SavepointInfo,
+    StatementInfo,
+    WriteInfo,
+    describe,
+)
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.freshness import Freshness
@@ -70,7 +79,8 @@ class StatementInterceptor(ABC):
             sql = self._before_pragma(sql, info)
         if kind in _AUTHORIZER_ACTIONS:
             action, operation = _AUTHORIZER_ACTIONS[kind]
-            if not transaction.connection.callbacks.announce(sql, action, operation, info.savepoint or None):
+            savepoint = info.savepoint if isinstance(info, SavepointInfo) else ""
+            if not transaction.connection.callbacks.announce(sql, action, operation, savepoint or None):
                 return  # the application's authorizer ignores the statement
         if kind is StatementKind.MAINTENANCE:
             self._maintain(cursor, parameters, info)
@@ -78,14 +88,14 @@ class StatementInterceptor(ABC):
             self._run_as_schema_change(cursor, sql, parameters, info)
         elif kind is StatementKind.READ or kind is StatementKind.OTHER:
             self._read(cursor, sql, parameters, info)
-        elif kind is StatementKind.WRITE:
+        elif isinstance(info, WriteInfo):
             self._write(cursor, [parameters], info, is_many=False)
         elif kind is StatementKind.EXPLAIN:
             self._explain(cursor, sql, parameters)
-        elif kind in (StatementKind.BEGIN, StatementKind.COMMIT, StatementKind.ROLLBACK):
-            self._begin_or_end(info)
-        else:
+        elif isinstance(info, SavepointInfo):
             transaction.savepoint(kind, info.savepoint)
+        else:
+            self._begin_or_end(info)
 
     def _explain(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
         transaction = self.transaction
@@ -106,10 +116,10 @@ class StatementInterceptor(ABC):
 
     def _begin_or_end(self, info: StatementInfo) -> None:
         is_open = self.transaction.state is not State.IDLE
-        if info.kind is StatementKind.BEGIN:
+        if isinstance(info, BeginInfo):
             if is_open:
                 raise sqlite3.OperationalError("cannot start a transaction within a transaction")
-            self._begin(info)
+            self._begin(is_immediate=info.is_immediate)
         elif not is_open:
             raise sqlite3.OperationalError(f"cannot {info.kind.value} - no transaction is active")
         elif info.kind is StatementKind.COMMIT:
@@ -124,7 +134,7 @@ class StatementInterceptor(ABC):
         transaction.connection.has_own_settings = True
         # Unlike a PRAGMA, a SELECT makes SQLite notice that the node has changed the schema.
         transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")
-        if info.sets_temp_store:
+        if isinstance(info, PragmaInfo) and info.sets_temp_store:
             # A change of temp_store silently drops the TEMP triggers, and later writes would not be captured.
             if transaction.state is not State.IDLE:
                 return ""  # skip it: the open transaction needs its triggers, and the setting only affects speed
@@ -138,7 +148,7 @@ class StatementInterceptor(ABC):
         cursor.clear()
         with transaction.lock:
             transaction.before_statement(info)
-            if info.kind is StatementKind.WRITE:
+            if isinstance(info, WriteInfo):
                 self._write(cursor, parameter_sets, info, is_many=True)
             else:
                 transaction.authorizer.preparing = info
@@ -189,14 +199,14 @@ class StatementInterceptor(ABC):
         """Return whether this is a connection of the node, which must not wait for the node."""
 
     @abstractmethod
-    def _begin(self, info: StatementInfo) -> None: ...
+    def _begin(self, *, is_immediate: bool) -> None: ...
 
     @abstractmethod
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None: ...
 
     @abstractmethod
     def _write(
-        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool
     ) -> None: ...
 
     @abstractmethod
@@ -234,18 +244,19 @@ class ProposingInterceptor(StatementInterceptor):
     def _is_in_node(self) -> bool:
         return self.transaction.belongs_to_node
 
-    def _begin(self, info: StatementInfo) -> None:
-        self.transaction.begin(is_immediate=info.is_immediate)
+    def _begin(self, *, is_immediate: bool) -> None:
+        self.transaction.begin(is_immediate=is_immediate)
 
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
         """Run a statement that appears not to write. It still may: SpatiaLite's functions change the schema."""
         transaction = self.transaction
+        is_of_connection = isinstance(info, PragmaInfo) and info.is_of_connection
         if transaction.state is not State.IDLE:
             transaction.raise_if_dead()
             # SQLite's transaction must be open even for a PRAGMA, because Django expects `foreign_keys = OFF` to have
             # no effect in a transaction.
             transaction.open_snapshot()
-        elif not info.is_of_connection and self._wait_for_tables_of(info) is Freshness.READ_TABLES:
+        elif not is_of_connection and self._wait_for_tables_of(info) is Freshness.READ_TABLES:
             # While a result is open, all queries read its snapshot, which may lack commits to their tables.
             self._run_query(cursor, sql, parameters, info)
             if cursor.read_ahead_within(MAX_ROWS_AHEAD):
@@ -290,10 +301,11 @@ class ProposingInterceptor(StatementInterceptor):
 
         A function of the application or of an extension may read any table, and so may a callback.
         """
+        if not isinstance(info, QueryInfo):  # a PRAGMA
+            return EVERYTHING
         connection = self.transaction.connection
         has_code = connection.has_extensions or connection.callbacks.has_any
-        calls_code = has_code or not connection.function_names.isdisjoint(info.names)
-        if calls_code or info.kind is not StatementKind.READ:
+        if has_code or not connection.function_names.isdisjoint(info.names):
             return EVERYTHING
         with self.transaction.internal():
             return self._read_tables.marks(info.names, info.relations)
@@ -318,7 +330,7 @@ class ProposingInterceptor(StatementInterceptor):
         return transaction.authorizer.virtual_tables != known
 
     def _write(
-        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool
     ) -> None:
         self._writer.write(cursor, parameter_sets, info, is_many=is_many)
         self.transaction.connection.counted_changes += self._writer.changed_rows
@@ -355,7 +367,7 @@ class ApplyingInterceptor(StatementInterceptor):
     def _is_in_node(self) -> bool:
         return True
 
-    def _begin(self, info: StatementInfo) -> None:
+    def _begin(self, *, is_immediate: bool) -> None:
         transaction = self.transaction
         transaction.read_ahead()
         transaction.file.check()
@@ -367,14 +379,14 @@ class ApplyingInterceptor(StatementInterceptor):
             cursor.run(sql, parameters)
 
     def _write(
-        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool
     ) -> None:
         transaction = self.transaction
         transaction.raise_if_dead()
         is_autocommit = transaction.in_autocommit
         try:
             if transaction.state is not State.WRITING:
-                self._begin(info)
+                self._begin(is_immediate=True)
             self._writer.capture(cursor, parameter_sets, info, is_many=is_many)
             if is_autocommit:
                 self.commit()
@@ -391,7 +403,7 @@ class ApplyingInterceptor(StatementInterceptor):
             self._read(cursor, sql, parameters, info)
             return
         if transaction.state is not State.WRITING:
-            self._begin(info)
+            self._begin(is_immediate=True)
         # The transaction holds other entries too, so a refusal must undo only this statement. The savepoint needs no
         # RELEASE, because it ends with the transaction.
         name = "raftlog_statement"

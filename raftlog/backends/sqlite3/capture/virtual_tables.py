@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftlog.apply.transactions.write_set import VirtualWrite
 from raftlog.backends.sqlite3.schema.virtual_tables import VirtualTables, find_nondeterministic
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
-from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.sql.statements import WriteInfo
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.tokens import sqlite_tokens
 
@@ -20,7 +20,7 @@ _STORED_TYPES: Final = (type(None), int, float, str, bytes)
 
 
 def virtual_write(
-    cursor: sqlite3.Cursor, virtual_tables: VirtualTables, info: StatementInfo, parameters: Any
+    cursor: sqlite3.Cursor, virtual_tables: VirtualTables, info: WriteInfo, parameters: Any
 ) -> VirtualWrite:
     """Return the statement as a step, with its parameters converted as SQLite stores them. Raises NotReplicable.
 

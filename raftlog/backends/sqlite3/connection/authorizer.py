@@ -17,7 +17,7 @@ from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, why_no_v
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.schema.virtual_tables import NO_VIRTUAL_TABLES, VirtualTables
 from raftlog.backends.sqlite3.sql import pragmas
-from raftlog.backends.sqlite3.sql.statements import StatementInfo
+from raftlog.backends.sqlite3.sql.statements import StatementInfo, WriteInfo
 from raftlog.sql.statements import StatementKind
 
 _REFUSED_ACTIONS: Final = {
@@ -201,7 +201,8 @@ class Authorizer:
         if table in OWN_TABLES:
             return "" if self.allows_own_tables else f"{table} belongs to raftlog and cannot be written to directly"
         if table == "sqlite_sequence":
-            return "" if info.sets_sequence else "a statement that changes sqlite_sequence must name it directly"
+            is_named = isinstance(info, WriteInfo) and info.sets_sequence
+            return "" if is_named else "a statement that changes sqlite_sequence must name it directly"
         if table.startswith("sqlite_"):
             return f"{table} belongs to SQLite and cannot be written to directly"
         if table in self.virtual_tables:

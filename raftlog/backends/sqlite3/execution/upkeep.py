@@ -19,7 +19,7 @@ from raftlog.apply.transactions.write_set import Statistics
 from raftlog.backends.sqlite3.apply.statistics import TableStatistics, read_statistics
 from raftlog.backends.sqlite3.connection.raw import GuardedCursor
 from raftlog.backends.sqlite3.db_config import has_open_transaction
-from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
+from raftlog.backends.sqlite3.sql.statements import OptimizeInfo, Parameters, StatementInfo, VacuumInfo
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.write_lock import locked
@@ -60,29 +60,29 @@ def run(
     transaction.raise_if_dead()
     transaction.read_ahead()
     transaction.execute_internally("SELECT 1 FROM main.sqlite_master LIMIT 0")  # SQLite then notices a new schema
-    if info.word == "PRAGMA":
-        if info.optimize_mask & ONLY_LIST:
+    if isinstance(info, OptimizeInfo):
+        if info.mask & ONLY_LIST:
             _run_locally(transaction, cursor, sql, parameters)
             return
         # Code that reads locally must work without a leader. For example, init_command runs that way.
         is_offline = staleness.allowed(0.0) == inf
         if not in_node and not is_offline:
-            transaction.when_committed(partial(_optimize, transaction, info.optimize_mask))
+            transaction.when_committed(partial(_optimize, transaction, info.mask))
     elif in_node:
         raise NotReplicable(f"{info.word} cannot run in a command or an init_command; run it from the application")
-    elif info.word == "ANALYZE":
+    elif not isinstance(info, VacuumInfo):  # ANALYZE
         if not is_in_transaction:
             transaction.wait_until_fresh(writes=True)
         transaction.when_committed(partial(_analyze, transaction, [sql]))
     elif is_in_transaction:
         raise sqlite3.OperationalError("cannot VACUUM from within a transaction")
-    elif info.vacuum_target == "INTO":
+    elif info.target == "INTO":
         transaction.wait_until_fresh()
         _run_locally(transaction, cursor, sql, parameters)
         return
     else:
         _run_locally(transaction, cursor, f"EXPLAIN {sql}", parameters)  # raises if the statement is not valid
-        if transaction.file.path and info.vacuum_target != "TEMP":
+        if transaction.file.path and info.target != "TEMP":
             _vacuum(transaction, alias)
     cursor.run("", ())  # leaves the cursor without a result, as the statement itself would
 

@@ -29,7 +29,7 @@ from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.execution.autocommit import run_in_autocommit
 from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
-from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
+from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo, WriteInfo
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.exceptions.database import NotReplicable
@@ -52,9 +52,7 @@ class Writer:
         self._has_partial_changes = False  # whether the last statement has failed without undoing its changes
         self.changed_rows = 0  # what the last statement adds to Connection.total_changes
 
-    def write(
-        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
-    ) -> None:
+    def write(self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool) -> None:
         """Run an application's statement once for each set of parameters. `is_many` is true for executemany()."""
         transaction = self._transaction
         transaction.raise_if_dead()
@@ -67,7 +65,7 @@ class Writer:
         self._write(cursor, parameter_sets, info, is_many=is_many)
 
     def _write(
-        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool
     ) -> None:
         """Run the statement in a writing transaction, and record what its result depends on."""
         transaction = self._transaction
@@ -110,7 +108,7 @@ class Writer:
         self,
         cursor: GuardedCursor,
         parameter_sets: list[Parameters],
-        info: StatementInfo,
+        info: WriteInfo,
         *,
         is_many: bool,
         may_replay: bool = False,
@@ -156,7 +154,7 @@ class Writer:
             transaction.tables_to_check |= info.writes
 
     def _execute(
-        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: StatementInfo, *, is_many: bool
+        self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool
     ) -> None:
         transaction = self._transaction
         sql = info.sql
@@ -179,7 +177,7 @@ class Writer:
                 cursor.read_ahead()
             self._check_captured(info)
 
-    def _executions(self, info: StatementInfo, parameter_sets: list[Parameters]) -> Iterator[Parameters]:
+    def _executions(self, info: WriteInfo, parameter_sets: list[Parameters]) -> Iterator[Parameters]:
         """Yield each set of parameters. An execution that writes to a virtual table becomes a step of the entry."""
         transaction = self._transaction
         virtual_tables = transaction.capture.schema.virtual_tables
@@ -193,7 +191,7 @@ class Writer:
             if step is not None:  # the execution has succeeded
                 transaction.capture.sink.changes.append(step)
 
-    def _discard_undone(self, error: sqlite3.Error, info: StatementInfo) -> None:
+    def _discard_undone(self, error: sqlite3.Error, info: WriteInfo) -> None:
         """Discard the captured changes of a failed execution, unless SQLite has kept them."""
         transaction = self._transaction
         capture = transaction.capture
@@ -214,12 +212,12 @@ class Writer:
                 except UnsupportedTable as error:
                     raise NotReplicable(str(error)) from None
 
-    def _has_no_triggers(self, info: StatementInfo) -> bool:
+    def _has_no_triggers(self, info: WriteInfo) -> bool:
         if info.target in _TABLES_WITHOUT_TRIGGERS:
             return True
         return bool(self._transaction.capture.schema.virtual_tables.named(info.target))
 
-    def _check_captured(self, info: StatementInfo) -> None:
+    def _check_captured(self, info: WriteInfo) -> None:
         """Abort the transaction if SQLite has counted more changed rows than were captured, whatever the cause."""
         transaction = self._transaction
         captured = len(transaction.capture.sink.changes) - self._captured_before
@@ -244,7 +242,7 @@ class Writer:
 
     # Statements that are replicated as SQL
 
-    def _replay_large(self, cursor: GuardedCursor, parameters: Parameters, info: StatementInfo) -> bool:
+    def _replay_large(self, cursor: GuardedCursor, parameters: Parameters, info: WriteInfo) -> bool:
         """Run a statement that was stopped after many rows, and record it as SQL. Returns False if that is unsafe."""
         transaction = self._transaction
         transaction.write_under_lock()

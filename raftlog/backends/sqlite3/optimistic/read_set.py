@@ -18,7 +18,7 @@ from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS
 from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.optimistic.lookups import Rows, StatementReads, find_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.backends.sqlite3.sql.statements import EVERYTHING, Parameters, StatementInfo
+from raftlog.backends.sqlite3.sql.statements import EVERYTHING, Parameters, PlainInsertInfo, QueryInfo, StatementInfo
 from raftlog.sql.statements import StatementKind
 
 # Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
@@ -90,7 +90,8 @@ class ReadSet:
         if type(parameters) is list:
             parameters = tuple(parameters)  # the caller may change its list before the analysis
         self._pending.append((info, parameters))
-        self._has_joins |= info.joins
+        if isinstance(info, QueryInfo) and info.joins:
+            self._has_joins = True
         if len(self._pending) >= MAX_PENDING:
             with self._internal:
                 self._schema.refresh()  # before the first write, it may be older than the snapshot
@@ -115,8 +116,9 @@ class ReadSet:
 
         This leaves out what its triggers and foreign key actions read.
         """
+        joins = isinstance(info, QueryInfo) and info.joins
         with self._internal:
-            return find_keys(self._schema, self._cursor, info.sql, parameters, follows_joins and info.joins)
+            return find_keys(self._schema, self._cursor, info.sql, parameters, follows_joins and joins)
 
     def _analyse(self, *, follows_joins: bool) -> None:
         with self._internal:
@@ -131,7 +133,7 @@ class ReadSet:
     def _all_read_by(self, info: StatementInfo, parameters: Parameters, follows_joins: bool) -> StatementReads:
         implied = {name for name in info.writes if self._depends_on_all_rows(info, parameters, name)}
         found = None
-        if info.prepared and not info.adds_rows_only:
+        if info.prepared and not isinstance(info, PlainInsertInfo):
             found = self.read_by(info, parameters, follows_joins=follows_joins)
         if found is None:
             return StatementReads(info.tables_read() | implied, {})
@@ -150,7 +152,7 @@ class ReadSet:
             return True
         # A row without a key gets the table's highest key plus one (rule: keys in order).
         key = table_schema.rowid_key
-        return bool(key) and info.adds_rows_only and info.may_omit(key, parameters)
+        return bool(key) and isinstance(info, PlainInsertInfo) and info.may_omit(key, parameters)
 
     def _replicated(self, tables: set[str]) -> set[str]:
         if EVERYTHING in tables:

@@ -25,7 +25,7 @@ class ReadTables:
         self._marks_by_name: dict[str, int] = {}
 
     def marks(self, names: frozenset[str], relations: frozenset[str]) -> int:
-        """Return the tables that a query may read, as bits (table_marks.py). The arguments are its StatementInfo's."""
+        """Return the tables that a query may read, as bits (table_marks.py). The arguments are its QueryInfo's."""
         [(version,)] = self._cursor.execute("PRAGMA schema_version").fetchall()
         if version != self._schema_version:
             self._marks_by_name = dict.fromkeys(_READ_NO_ROWS, 0)

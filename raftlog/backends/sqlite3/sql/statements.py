@@ -41,101 +41,186 @@ Parameters = Sequence[Any] | Mapping[str, Any]
 
 @dataclass(slots=True)
 class StatementInfo:
-    """Facts about one SQL text. The authorizer and virtual_tables.py add to the sets under the connection's lock."""
+    """Facts about any SQL text. A kind of statement about which there is more to know has a subclass."""
 
     sql: str
     kind: StatementKind
     word: str  # the main keyword in upper case. For WITH … INSERT it is INSERT
-    has_second_table: bool  # through SELECT, WITH, UPDATE … FROM or `x IN table`
-    adds_rows_only: bool  # a plain INSERT, which no change to an existing row can conflict with
-    names: frozenset[str] = frozenset()  # all words of a query in lower case. A string can name a table too
-    relations: frozenset[str] = frozenset()  # those of `names` that are in the place of a table
-    reads: set[str] = field(default_factory=set)
-    writes: set[str] = field(default_factory=set)
-    # Tables that the project's triggers read or write, and the virtual table that the statement writes to.
-    trigger_reads: set[str] = field(default_factory=set)
-    prepared: bool = False  # whether SQLite has called the authorizer
-    sets_sequence: bool = False  # it names sqlite_sequence
-    is_of_connection: bool = False  # a PRAGMA that reads nothing from the database
-    sets_temp_store: bool = False  # PRAGMA temp_store or temp_store_directory, with a value
-    replaces: bool = False  # REPLACE, OR REPLACE
-    target: str = ""  # the table that it writes to, in lower case
-    makes_trigger: bool = False  # set by the authorizer
-    is_immediate: bool = False  # BEGIN IMMEDIATE or EXCLUSIVE
-    columns: frozenset[str] = frozenset()  # those that an INSERT lists, in lower case
-    may_be_large: bool = False  # see large_statements.may_be_large()
-    has_null: bool = False  # it contains NULL or DEFAULT
-    joins: bool = False  # it is a query with a join or a subquery
-    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO
-    has_references: bool = False  # it defines a foreign key
-    asks_about_last_statement: bool = False  # it calls changes() or last_insert_rowid()
-    vacuum_target: str = ""  # "INTO" for a VACUUM that makes a copy, or the word after VACUUM, such as "TEMP"
-    optimize_mask: int = DEFAULT_MASK  # the argument of PRAGMA optimize
+    asks_about_last_statement: bool  # it calls changes() or last_insert_rowid()
 
-    def declared_target(self) -> str:
-        """Return `target` as the schema spells it, or "" if the authorizer has not reported a write to it."""
-        return next((name for name in self.writes if name.lower() == self.target), "")
-
-    def may_omit(self, column: str, parameters: Parameters) -> bool:
-        """Return whether an INSERT may leave the value of this column to SQLite."""
-        values = parameters.values() if isinstance(parameters, Mapping) else parameters
-        is_unlisted = bool(self.columns) and column not in self.columns
-        return is_unlisted or self.has_null or any(value is None for value in values)
+    # The authorizer fills in the rest, under the connection's lock. Even a query can write or create a trigger, because
+    # its functions can run statements of their own.
+    prepared: bool = field(default=False, init=False)  # whether SQLite has called the authorizer
+    reads: set[str] = field(default_factory=set, init=False)
+    writes: set[str] = field(default_factory=set, init=False)
+    # Tables that the project's triggers read or write. virtual_tables.py adds a virtual table that is written to.
+    trigger_reads: set[str] = field(default_factory=set, init=False)
+    makes_trigger: bool = field(default=False, init=False)
 
     def tables_read(self) -> set[str]:
         """Return the tables that this statement reads when it runs."""
         if not self.prepared:
             return {EVERYTHING}
-        if self.kind is not StatementKind.WRITE:
-            return self.reads | self.trigger_reads
+        return self._direct_reads() | self.trigger_reads
+
+    def _direct_reads(self) -> set[str]:
+        return self.reads
+
+
+@dataclass(slots=True)
+class QueryInfo(StatementInfo):
+    """A SELECT or VALUES."""
+
+    names: frozenset[str]  # all of its words in lower case. A string can name a table too
+    relations: frozenset[str]  # those of `names` that are in the place of a table
+    joins: bool  # it has a join or a subquery
+
+
+@dataclass(slots=True)
+class WriteInfo(StatementInfo):
+    """An INSERT, REPLACE, UPDATE or DELETE."""
+
+    target: str  # the table that it writes to, in lower case
+    has_second_table: bool  # through SELECT, WITH, UPDATE … FROM or `x IN table`
+    replaces: bool  # REPLACE, OR REPLACE
+    sets_sequence: bool  # it names sqlite_sequence
+    may_be_large: bool  # see large_statements.may_be_large()
+
+    def declared_target(self) -> str:
+        """Return `target` as the schema spells it, or "" if the authorizer has not reported a write to it."""
+        return next((name for name in self.writes if name.lower() == self.target), "")
+
+    def _direct_reads(self) -> set[str]:
         if self.has_second_table:  # an INSERT … SELECT that inserts nothing has still seen that its table exists
-            return self.reads | self.writes | self.trigger_reads
-        if self.adds_rows_only:  # it reads only for its foreign keys, which are certified by key
-            return set(self.trigger_reads)
+            return self.reads | self.writes
         # SQLite reports no read for a DELETE without WHERE. Its other reads are for foreign keys.
-        return self.writes | self.trigger_reads
+        return self.writes
+
+
+@dataclass(slots=True)
+class PlainInsertInfo(WriteInfo):
+    """An INSERT without a second table or a conflict clause, which no change to an existing row can conflict with."""
+
+    columns: frozenset[str]  # those that it lists, in lower case
+    has_null: bool  # it contains NULL or DEFAULT
+
+    def may_omit(self, column: str, parameters: Parameters) -> bool:
+        """Return whether the statement may leave the value of this column to SQLite."""
+        values = parameters.values() if isinstance(parameters, Mapping) else parameters
+        is_unlisted = bool(self.columns) and column not in self.columns
+        return is_unlisted or self.has_null or any(value is None for value in values)
+
+    def _direct_reads(self) -> set[str]:
+        return set()  # it reads only for its foreign keys, which are certified by key
+
+
+@dataclass(slots=True)
+class SchemaChangeInfo(StatementInfo):
+    """A CREATE, ALTER, DROP or REINDEX."""
+
+    has_references: bool  # it defines a foreign key
+
+
+@dataclass(slots=True)
+class BeginInfo(StatementInfo):
+    is_immediate: bool  # BEGIN IMMEDIATE or EXCLUSIVE
+
+
+@dataclass(slots=True)
+class SavepointInfo(StatementInfo):
+    """A SAVEPOINT, RELEASE or ROLLBACK TO."""
+
+    savepoint: str  # its name
+
+
+@dataclass(slots=True)
+class PragmaInfo(StatementInfo):
+    """Any PRAGMA except `optimize`."""
+
+    is_of_connection: bool  # it reads nothing from the database
+    sets_temp_store: bool  # PRAGMA temp_store or temp_store_directory, with a value
+
+
+@dataclass(slots=True)
+class OptimizeInfo(StatementInfo):
+    """PRAGMA optimize."""
+
+    mask: int  # its argument
+
+
+@dataclass(slots=True)
+class VacuumInfo(StatementInfo):
+    target: str  # "INTO" if it makes a copy, or else the word after VACUUM, such as "TEMP"
+
+
+_Common = tuple[str, StatementKind, str, bool]  # the arguments of StatementInfo, with which those of a subclass begin
 
 
 def describe(whole_sql: str) -> StatementInfo:
     """Analyse a statement. Raises ValueError, with the reason, if the statement is never allowed."""
     sql = shorten_lists(whole_sql)
-    tokens = sqlite_tokens(sql)
-    words = Words(tokens)
+    words = Words(sqlite_tokens(sql))
     keyword_position = words.main_keyword()
     word = words[keyword_position]
     kind = _kind_of(sql, words, word)
+    common = (whole_sql, kind, word, bool(_ABOUT_LAST_STATEMENT.search(sql)))
+    match kind:
+        case StatementKind.READ:
+            return _describe_query(common, words, keyword_position)
+        case StatementKind.WRITE:
+            return _describe_write(common, words, keyword_position)
+        case StatementKind.SCHEMA:
+            return SchemaChangeInfo(*common, has_references=words.has(("REFERENCES",)))
+        case StatementKind.BEGIN:
+            return BeginInfo(*common, is_immediate=words[keyword_position + 1] in ("IMMEDIATE", "EXCLUSIVE"))
+        case StatementKind.SAVEPOINT | StatementKind.RELEASE | StatementKind.ROLLBACK_TO:
+            return SavepointInfo(*common, savepoint=_last_name(sql, words.tokens))
+        case StatementKind.MAINTENANCE if word == "PRAGMA":
+            return OptimizeInfo(*common, mask=_optimize_mask(sql))
+        case StatementKind.MAINTENANCE if word == "VACUUM":
+            return VacuumInfo(*common, target="INTO" if words.has(("INTO",)) else words[1])
+        case StatementKind.OTHER if word == "PRAGMA":
+            return _describe_pragma(common, words, sql)
+        case _:
+            return StatementInfo(*common)
+
+
+def _describe_query(common: _Common, words: Words, keyword_position: int) -> QueryInfo:
+    return QueryInfo(
+        *common,
+        names=frozenset(token.text.lower() for token in words.tokens),
+        relations=frozenset(map(words.text, relation_positions(words))),
+        joins=_has_second_table(words, keyword_position) or words.has(("JOIN",)),
+    )
+
+
+def _describe_write(common: _Common, words: Words, keyword_position: int) -> WriteInfo:
+    word = words[keyword_position]
     clause = words[keyword_position + 2] if words[keyword_position + 1] == "OR" else ""
-    if kind is StatementKind.WRITE and clause in ("FAIL", "ROLLBACK"):
+    if clause in ("FAIL", "ROLLBACK"):
         raise ValueError(
             f"OR {clause} can keep part of a failed statement or end the transaction; "
             "use OR ABORT, OR IGNORE or OR REPLACE"
         )
+    target = words.write_target()
     has_second_table = _has_second_table(words, keyword_position)
+    replaces = "REPLACE" in (word, clause)
+    sets_sequence = any(token.text.lower() == "sqlite_sequence" for token in words.tokens)
+    of_write = (*common, target, has_second_table, replaces, sets_sequence, may_be_large(words))
+
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
-    names_savepoint = kind in (StatementKind.SAVEPOINT, StatementKind.RELEASE, StatementKind.ROLLBACK_TO)
-    return StatementInfo(
-        whole_sql,
-        kind,
-        word,
-        has_second_table=has_second_table,
-        names=frozenset(token.text.lower() for token in tokens) if kind is StatementKind.READ else frozenset(),
-        relations=frozenset(map(words.text, relation_positions(words) if kind is StatementKind.READ else ())),
-        replaces="REPLACE" in (word, clause),
-        target=words.write_target() if kind is StatementKind.WRITE else "",
-        is_immediate=kind is StatementKind.BEGIN and words[keyword_position + 1] in ("IMMEDIATE", "EXCLUSIVE"),
-        columns=words.insert_target()[1] if word == "INSERT" else frozenset(),
-        has_null=word == "INSERT" and words.has(("NULL", "DEFAULT")),
-        may_be_large=may_be_large(words),
-        adds_rows_only=word == "INSERT" and not has_second_table and not has_conflict_clause,
-        joins=kind is StatementKind.READ and (has_second_table or words.has(("JOIN",))),
-        sets_sequence=any(token.text.lower() == "sqlite_sequence" for token in tokens),
-        is_of_connection=word == "PRAGMA" and words.text(3 if words[2] == "." else 1) in pragmas.OF_CONNECTION,
-        sets_temp_store=word == "PRAGMA" and bool(re.search(_SETS_TEMP_STORE, without_comments(sql, tokens))),
-        savepoint=_last_name(sql, tokens) if names_savepoint else "",
-        has_references=kind is not StatementKind.WRITE and words.has(("REFERENCES",)),
-        asks_about_last_statement=bool(_ABOUT_LAST_STATEMENT.search(sql)),
-        vacuum_target=_vacuum_target(words) if word == "VACUUM" else "",
-        optimize_mask=_optimize_mask(sql) if kind is StatementKind.MAINTENANCE else DEFAULT_MASK,
+    if word != "INSERT" or has_second_table or has_conflict_clause:
+        return WriteInfo(*of_write)
+    _, columns = words.insert_target()
+    return PlainInsertInfo(*of_write, columns=columns, has_null=words.has(("NULL", "DEFAULT")))
+
+
+def _describe_pragma(common: _Common, words: Words, sql: str) -> PragmaInfo:
+    name = words.text(3 if words[2] == "." else 1)  # PRAGMA [schema.]name
+    return PragmaInfo(
+        *common,
+        is_of_connection=name in pragmas.OF_CONNECTION,
+        sets_temp_store=bool(re.search(_SETS_TEMP_STORE, without_comments(sql, words.tokens))),
     )
 
 
@@ -145,10 +230,6 @@ def _kind_of(sql: str, words: Words, word: str) -> StatementKind:
     if word == "ROLLBACK" and words.has(("TO",)):
         return StatementKind.ROLLBACK_TO
     return _KINDS.get(word, StatementKind.OTHER)
-
-
-def _vacuum_target(words: Words) -> str:
-    return "INTO" if words.has(("INTO",)) else words[1]
 
 
 def _optimize_mask(sql: str) -> int:

@@ -20,7 +20,7 @@ from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.capture.replayable import copies_only
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.db_config import has_open_transaction
-from raftlog.backends.sqlite3.sql.statements import Parameters, StatementInfo
+from raftlog.backends.sqlite3.sql.statements import Parameters, SchemaChangeInfo, StatementInfo, WriteInfo
 
 
 class _StoredTable(NamedTuple):
@@ -86,13 +86,13 @@ class AlteredTables:
         if changed and self._computes(sql, parameters, info):
             self._computed.update(filter(self._has_rows, changed))
         to_check = filled | (before.keys() - after.keys())
-        if info.has_references:
+        if isinstance(info, SchemaChangeInfo) and info.has_references:
             to_check |= redefined
         return to_check
 
     def _computes(self, sql: str, parameters: Parameters, info: StatementInfo) -> bool:
         """Return whether the statement may give existing rows values that differ between hosts."""
-        if info.may_be_large and info.word == "INSERT":
+        if isinstance(info, WriteInfo) and info.may_be_large and info.word == "INSERT":
             return not copies_only(self._cursor, self._capture.schema, sql, parameters, info.declared_target())
         return info.word != "ALTER"  # SQLite adds a column to existing rows only with a constant default
 
