@@ -10,7 +10,8 @@ The table is replicated state, so a snapshot may be taken, and a leader may chan
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -35,8 +36,13 @@ MAX_SHOWN_BODY: Final = 16 << 10  # bytes of a call's arguments that are repeate
 FRAGMENT_TTL: Final = 3600 * 1_000_000
 
 FRAGMENT_TABLE: Final = (
-    "CREATE TABLE IF NOT EXISTS raftlog_fragments (stream {bytes} NOT NULL, part integer NOT NULL, start bigint NOT "
-    "NULL, log_time bigint NOT NULL, data {bytes} NOT NULL, PRIMARY KEY (stream, part, start))"
+    "CREATE TABLE IF NOT EXISTS raftlog_fragments ("
+    "stream {bytes} NOT NULL, "
+    "part integer NOT NULL, "
+    "start bigint NOT NULL, "
+    "log_time bigint NOT NULL, "
+    "data {bytes} NOT NULL, "
+    "PRIMARY KEY (stream, part, start))"
 )
 EXPIRE: Final = (
     "DELETE FROM raftlog_fragments WHERE stream IN "
@@ -66,9 +72,10 @@ class Parts:
 
 
 def encode_rest(write_set: WriteSet) -> bytes:
-    """Encode all of a write set that is not in Parts. For most, that is everything."""
-    is_divided = isinstance(write_set.steps, Parts)
-    return encode_write_set(msgspec.structs.replace(write_set, steps=[]) if is_divided else write_set)
+    """Encode all of a write set that is not in Parts. For most write sets, that is everything."""
+    if isinstance(write_set.steps, Parts):
+        write_set = msgspec.structs.replace(write_set, steps=[])
+    return encode_write_set(write_set)
 
 
 def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
@@ -78,28 +85,53 @@ def cut(write_set: WriteSet, rest: bytes, stream: bytes) -> Iterator[WriteSet]:
         rest: The result of encode_rest().
         stream: A unique name.
     """
-    parts = write_set.steps if isinstance(write_set.steps, Parts) else Parts(bytes, 0, 0)
-    pieces: list[Step] = []
-    room, size = FRAGMENT_BYTES, 0
-    for number in range(parts.count + 1):
-        part, start = parts.read(number) if number < parts.count else rest, 0
-        size += len(part)
+    size = 0
+    for pieces in _pieces_by_entry(_encoded_parts(write_set, rest), stream):
+        size += sum(len(piece.data) for piece in pieces)
+        yield WriteSet.of_steps(list(pieces))
+    part_count = write_set.steps.count if isinstance(write_set.steps, Parts) else 0
+    yield _committing_entry(write_set, Fragments(stream, part_count, size))
+
+
+def _encoded_parts(write_set: WriteSet, rest: bytes) -> Iterator[bytes]:
+    if isinstance(write_set.steps, Parts):
+        for number in range(write_set.steps.count):
+            yield write_set.steps.read(number)
+    yield rest
+
+
+def _pieces_by_entry(parts: Iterable[bytes], stream: bytes) -> Iterator[list[Fragment]]:
+    """Fill each entry with FRAGMENT_BYTES. A part may span several entries, and an entry may hold several parts."""
+    pieces: list[Fragment] = []
+    free_bytes = FRAGMENT_BYTES
+    for number, part in enumerate(parts):
+        start = 0
         while start < len(part):
-            pieces.append(Fragment(stream, number, start, data := part[start : start + room]))
-            start, room = start + len(data), room - len(data)
-            if not room or (number == parts.count and start == len(part)):
-                yield WriteSet.of_steps(pieces)
-                pieces, room = [], FRAGMENT_BYTES
-    fragments = Fragments(stream, parts.count, size)
-    group = write_set.group and _without_large_bodies(write_set.group)
-    yield msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments, group=group)
+            data = part[start : start + free_bytes]
+            pieces.append(Fragment(stream, number, start, data))
+            start += len(data)
+            free_bytes -= len(data)
+            if free_bytes == 0:
+                yield pieces
+                pieces = []
+                free_bytes = FRAGMENT_BYTES
+    if pieces:
+        yield pieces
+
+
+def _committing_entry(write_set: WriteSet, fragments: Fragments) -> WriteSet:
+    """Return the write set without the fields that can be large, and with a reference to its fragments instead."""
+    group = None if write_set.group is None else _without_large_bodies(write_set.group)
+    return msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments, group=group)
 
 
 def _without_large_bodies(group: CallGroup) -> CallGroup:
-    calls = [
-        msgspec.structs.replace(call, body=b"", kept_actor=actor_of(call)) if len(call.body) > MAX_SHOWN_BODY else call
-        for call in group.calls
-    ]
+    calls = []
+    for call in group.calls:
+        if len(call.body) > MAX_SHOWN_BODY:
+            calls.append(msgspec.structs.replace(call, body=b"", kept_actor=actor_of(call)))
+        else:
+            calls.append(call)
     return CallGroup(group.term, calls)
 
 
@@ -111,37 +143,44 @@ def discard(stream: bytes) -> WriteSet:
 class FragmentStore:
     """The table `raftlog_fragments`, inside the transaction of an applier's cursor."""
 
-    def __init__(self, cursor: Any, schema_prefix: str, placeholder: str, **options: Any) -> None:
+    def __init__(self, cursor: Any, schema_prefix: str, placeholder: str, **read_options: Any) -> None:
+        """`read_options` are passed to cursor.execute() when it reads the data of fragments."""
         self._cursor = cursor
         self._table = f"{schema_prefix}raftlog_fragments"
         self._placeholder = placeholder
-        self._options = options  # for cursor.execute() when it reads fragments
+        self._read_options = read_options
 
     def store(self, fragment: Fragment, log_time: int) -> None:
-        if not fragment.data:
+        if not fragment.data:  # see discard()
             self.delete(fragment.stream)
             return
-        values = fragment.stream, fragment.part, fragment.start, log_time, fragment.data
-        self._execute("INSERT INTO {} VALUES (?, ?, ?, ?, ?)", *values)
+        row = (fragment.stream, fragment.part, fragment.start, log_time, fragment.data)
+        self._execute("INSERT INTO {table} VALUES (?, ?, ?, ?, ?)", row)
 
     def delete(self, stream: bytes) -> None:
-        self._execute("DELETE FROM {} WHERE stream = ?", stream)
+        self._execute("DELETE FROM {table} WHERE stream = ?", (stream,))
 
     def assemble(self, fragments: Fragments) -> WriteSet:
         """Return the write set, whose steps are read on demand. Raises Refused if fragments are missing."""
-        stream = fragments.stream
-        [(size,)] = self._execute("SELECT sum(length(data)) FROM {} WHERE stream = ?", stream).fetchall()
-        if size != fragments.size:
+        if self._stored_size(fragments.stream) != fragments.size:
             raise Refused(ApplyStatus.FRAGMENTS_EXPIRED, "its fragments expired before it was committed")
-
-        def read(part: int) -> bytes:
-            sql = "SELECT data FROM {} WHERE stream = ? AND part = ? ORDER BY start"
-            return b"".join(data for (data,) in self._execute(sql, stream, part, **self._options).fetchall())
-
-        write_set = decode_write_set(read(fragments.parts))
+        read_part = partial(self._read_part, fragments.stream)
+        # The parts with steps are numbered from 0, and the rest of the write set follows them.
+        write_set = decode_write_set(read_part(fragments.parts))
         if fragments.parts:
-            write_set.steps = Parts(read, fragments.parts, size)  # type: ignore[assignment]
+            write_set.steps = Parts(read_part, fragments.parts, fragments.size)  # type: ignore[assignment]
         return write_set
 
-    def _execute(self, sql: str, *parameters: object, **options: Any) -> Any:
-        return self._cursor.execute(sql.replace("?", self._placeholder).format(self._table), parameters, **options)
+    def _stored_size(self, stream: bytes) -> int | None:
+        """Return the total bytes of a stream's fragments, or None if there are no fragments."""
+        [(size,)] = self._execute("SELECT sum(length(data)) FROM {table} WHERE stream = ?", (stream,)).fetchall()
+        return None if size is None else int(size)
+
+    def _read_part(self, stream: bytes, part: int) -> bytes:
+        sql = "SELECT data FROM {table} WHERE stream = ? AND part = ? ORDER BY start"
+        rows = self._execute(sql, (stream, part), **self._read_options).fetchall()
+        return b"".join(data for (data,) in rows)
+
+    def _execute(self, template: str, parameters: tuple[object, ...], **options: Any) -> Any:
+        sql = template.replace("?", self._placeholder).format(table=self._table)
+        return self._cursor.execute(sql, parameters, **options)
