@@ -33,11 +33,10 @@ def run(transaction: Transaction, call: Call, run_in_own_transaction: Callable[[
         commit_statement(without_concurrently(sql))
         return
 
-    change_index = _drop_index if call.info.word == "DROP" else _build_index
-    if not change_index(transaction, index, commit_statement):
-        commit_statement(without_concurrently(sql))
-        if index.reason_to_lock:
-            index.warn(index.reason_to_lock)
+    if call.info.word == "DROP":
+        _drop_index(transaction, index, commit_statement)
+    else:
+        _build_index(transaction, index, commit_statement)
 
 
 def _names_temporary_relation(session: Session, info: StatementInfo) -> bool:
@@ -46,31 +45,41 @@ def _names_temporary_relation(session: Session, info: StatementInfo) -> bool:
     return not info.words.isdisjoint(CatalogState(*session.fetch_row(STATE)).temporary_names)
 
 
-def _build_index(transaction: Transaction, index: ConcurrentIndex, commit_statement: Callable[[str], None]) -> bool:
-    """Have the nodes build an index, and commit the entry that adopts it. Returns False if this node could not."""
+def _build_index(transaction: Transaction, index: ConcurrentIndex, commit_statement: Callable[[str], None]) -> None:
+    """Have the nodes build an index, and commit the entry that adopts it."""
     read_index = transaction.log.read_index()
     local = transaction.router.use(transaction.local)
     # The nodes' sessions may write, so a read-only one runs the statement itself and gets PostgreSQL's error.
     is_read_only = local.fetch_value("SHOW transaction_read_only") == "on"
-    if is_read_only or index.reason_to_lock or index.exists(local.cursor):
-        return False
+    reason = index.reason_not_to_build()
+    if is_read_only or reason or index.exists(local.cursor):
+        _run_with_table_lock(index, commit_statement, reason)
+        return
 
     failures = index.build(settings.read(local.cursor, transaction.router.setting_names), read_index)
-    if index.reason_to_lock:
-        return False
-    for node_id, reason in failures.items():
-        index.warn(f"it could not build the index ahead of the log ({reason})", node_id)
+    if failures.of_this_host:
+        reason = f"this host's node could not build the index ({failures.of_this_host})"
+        _run_with_table_lock(index, commit_statement, reason)
+        return
+    for node_id, failure in failures.of_other_hosts.items():
+        index.warn(f"it could not build the index ahead of the log ({failure})", node_id)
     commit_statement(index.adoption_sql(transaction.connection))
-    return True
 
 
-def _drop_index(transaction: Transaction, index: ConcurrentIndex, commit_statement: Callable[[str], None]) -> bool:
-    """Commit an entry that renames the index, and then drop it. Returns False if that is not possible."""
+def _drop_index(transaction: Transaction, index: ConcurrentIndex, commit_statement: Callable[[str], None]) -> None:
+    """Commit an entry that renames the index, and then drop the index."""
     transaction.log.read_index()
     local = transaction.router.use(transaction.local)
-    rename_sql = index.rename_sql(local.cursor)
-    if not rename_sql:
-        return False
-    commit_statement(rename_sql)
-    transaction.router.last.run(index.drop_sql)
-    return True
+    plan = index.plan_drop(local.cursor)
+    if not plan.rename_sql:
+        _run_with_table_lock(index, commit_statement, plan.reason_to_lock)
+        return
+    commit_statement(plan.rename_sql)
+    transaction.router.last.run(plan.drop_sql)
+
+
+def _run_with_table_lock(index: ConcurrentIndex, commit_statement: Callable[[str], None], reason: str) -> None:
+    """Commit the statement without CONCURRENTLY. `reason` is "" for a statement that will fail or do nothing."""
+    commit_statement(without_concurrently(index.sql))
+    if reason:
+        index.warn(reason)

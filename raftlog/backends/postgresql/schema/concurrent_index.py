@@ -12,7 +12,7 @@ from __future__ import annotations
 import logging
 import os
 import warnings
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psycopg
@@ -21,11 +21,11 @@ from psycopg.sql import SQL, Literal
 from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
 from raftlog.backends.postgresql.catalog.computed import UNFINISHED_INDEX
 from raftlog.backends.postgresql.sql.statements import without_concurrently
-from raftlog.conf import load_settings
+from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError, RaftlogWarning
 from raftlog.operations.ask import ask
 from raftlog.sql.files import load_sql
-from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
+from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_tokens
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -38,6 +38,7 @@ BUILT: Final = ""
 ASK_TIMEOUT: Final = 30.0  # seconds for this host's node to ask all others
 MIN_PAUSE: Final = 0.05  # seconds between requests. The pause grows to MAX_PAUSE
 MAX_PAUSE: Final = 1.0
+_AFTER_CONCURRENTLY: Final = 3  # the position of the word that follows CREATE or DROP INDEX CONCURRENTLY
 _NOT_PLAIN_DROP: Final = "it is not a plain DROP of an index that enforces nothing"
 _SQL: Final = load_sql(__name__, unfinished_prefix=UNFINISHED_INDEX)
 
@@ -51,102 +52,138 @@ class Build(msgspec.Struct, frozen=True):
     after: int  # the log index that the node must have applied first
 
 
+class BuildFailures(NamedTuple):
+    """Why nodes could not build an index."""
+
+    of_this_host: str  # "" if this host's node has built it
+    of_other_hosts: dict[str, str]  # by node ID
+
+
+class DropPlan(NamedTuple):
+    """How to carry out a DROP. Without `rename_sql`, the statement itself runs, without CONCURRENTLY."""
+
+    rename_sql: str = ""  # gives the index its temporary name
+    drop_sql: str = ""  # drops the index under that name
+    reason_to_lock: str = ""  # why the statement has to lock its table, if it drops anything
+
+
 class ConcurrentIndex:
-    """A statement with CONCURRENTLY. If `reason_to_lock` is set, it says why the statement has to lock its table."""
+    """A statement with CONCURRENTLY, and the temporary name of its index. execution/concurrently.py carries it out."""
 
     def __init__(self, sql: str) -> None:
-        self._sql = sql
+        self.sql = sql
+        self._words = Words(postgresql_tokens(sql))
         self._temporary = UNFINISHED_INDEX + os.urandom(8).hex()
-        words = Words(postgresql_tokens(sql))
-        # CREATE INDEX CONCURRENTLY [IF NOT EXISTS] name
-        has_if_not_exists = words[3] == "IF" and words[4] == "NOT"
-        self._name = words.tokens[6 if has_if_not_exists else min(3, len(words) - 1)]
-        self._table = _table_in(sql, words)
-        self.drop_sql = ""  # drops the index under its temporary name. rename_sql() sets it
-        self.reason_to_lock = ""
-        if words[0] != "CREATE":
-            self.reason_to_lock = "only an index can be built ahead of the log"
-        elif words[1] == "UNIQUE":
-            self.reason_to_lock = "all hosts must begin to enforce a unique index at the same log entry"
-        elif words[3] == "ON":
-            self.reason_to_lock = "the index has no name. Give it one"
-
-    def exists(self, cursor: psycopg.Cursor[Any]) -> bool:
-        """Return whether the name is taken, so that the statement will fail or do nothing."""
-        name = self._name.text.lower() if self._name.kind == TokenKind.WORD else self._name.text
-        return bool(cursor.execute(_SQL["name_is_taken"], (name, self._table)).rowcount)
-
-    def rename_sql(self, cursor: psycopg.Cursor[Any]) -> str:
-        """For a DROP, return the statement that gives the index its temporary name.
-
-        Returns "" if the index does not exist, or if dropping it needs a lock on its table.
-        """
-        words = Words(postgresql_tokens(self._sql))
-        # DROP INDEX CONCURRENTLY [IF EXISTS] name
-        position = min(5 if words[3] == "IF" else 3, len(words) - 1)
-        name = self._sql[words.tokens[position].start :].rstrip("; \n")
-        if words[1] != "INDEX" or words.has(("CASCADE", "RESTRICT", ",")):
-            self.reason_to_lock = _NOT_PLAIN_DROP
-            return ""
-        found = cursor.execute(_SQL["index_to_drop"], (name,)).fetchone()
-        if found is None:  # the statement will fail or do nothing
-            self.reason_to_lock = ""
-            return ""
-        schema, needs_lock = found
-        if needs_lock:
-            self.reason_to_lock = _NOT_PLAIN_DROP
-            return ""
-        self.drop_sql = f"DROP INDEX CONCURRENTLY IF EXISTS {schema}.{self._temporary}"
-        return f"ALTER INDEX {name} RENAME TO {self._temporary}"
-
-    def build(self, settings: dict[str, str], after: int) -> dict[str, str]:
-        """Have all nodes build the index, and wait for them. Returns the reason for each node that has failed.
-
-        If this host's node is among them, `reason_to_lock` is set.
-        """
-        sql = self._sql[: self._name.start] + self._temporary + self._sql[self._name.stop :]
-        arguments = {"build": Build(self._temporary, sql, settings, after), "everywhere": True}
-        node = load_settings()
-        pause = MIN_PAUSE
-        try:
-            while True:
-                statuses = ask(node, REQUEST, arguments, timeout=ASK_TIMEOUT)
-                if BUILDING not in statuses.values():
-                    break
-                clock.sleep(pause)
-                pause = min(1.5 * pause, MAX_PAUSE)
-        except (RaftlogError, OSError) as error:
-            statuses = {node.node_id: str(error)}
-        if failure := statuses.get(node.node_id):
-            self.reason_to_lock = f"this host's node could not build the index ({failure})"
-        return {node_id: status for node_id, status in statuses.items() if status != BUILT}
-
-    def adoption_sql(self, connection: psycopg.Connection[Any]) -> str:
-        """Return the statement that gives the built index its real name, or builds it on a host that has none."""
-        name = self._sql[self._name.start : self._name.stop]
-        code = SQL(_SQL["adopt_index"]).format(
-            temporary=self._temporary, name=name, create=without_concurrently(self._sql)
-        )
-        return f"DO {Literal(code.as_string(connection)).as_string(connection)}"
 
     def warn(self, reason: str, node_id: str = "") -> None:
         where = f" on host {node_id}" if node_id else ""
-        warnings.warn(f"CONCURRENTLY is ignored{where}, because {reason}: {self._sql}", RaftlogWarning, stacklevel=2)
+        warnings.warn(f"CONCURRENTLY is ignored{where}, because {reason}: {self.sql}", RaftlogWarning, stacklevel=2)
+
+    # CREATE INDEX CONCURRENTLY [IF NOT EXISTS] name ON [ONLY] table
+
+    def reason_not_to_build(self) -> str:
+        """Return why the nodes cannot carry out the statement ahead of the log, or "" if they can."""
+        if self._words[0] != "CREATE":
+            return "only an index can be built ahead of the log"
+        if self._words[1] == "UNIQUE":
+            return "all hosts must begin to enforce a unique index at the same log entry"
+        if self._words[_AFTER_CONCURRENTLY] == "ON":
+            return "the index has no name. Give it one"
+        return ""
+
+    def exists(self, cursor: psycopg.Cursor[Any]) -> bool:
+        """Return whether the name is taken, so that the statement will fail or do nothing."""
+        token = self._created_name()
+        name = token.text.lower() if token.kind == TokenKind.WORD else token.text
+        cursor.execute(_SQL["name_is_taken"], (name, self._table()))
+        return bool(cursor.rowcount)
+
+    def build(self, settings: dict[str, str], after: int) -> BuildFailures:
+        """Have all nodes build the index under its temporary name, and wait for them. Build documents the arguments."""
+        name = self._created_name()
+        sql = self.sql[: name.start] + self._temporary + self.sql[name.stop :]
+        node = load_settings()
+        try:
+            statuses = _wait_for_builds(node, Build(self._temporary, sql, settings, after))
+        except (RaftlogError, OSError) as error:
+            statuses = {node.node_id: str(error)}
+        failures = {node_id: status for node_id, status in statuses.items() if status != BUILT}
+        own_failure = failures.pop(node.node_id, "")
+        return BuildFailures(own_failure, failures)
+
+    def adoption_sql(self, connection: psycopg.Connection[Any]) -> str:
+        """Return the statement that gives the built index its real name, or builds it on a host that has none."""
+        name = self._created_name()
+        code = SQL(_SQL["adopt_index"]).format(
+            temporary=self._temporary,
+            name=self.sql[name.start : name.stop],
+            create=without_concurrently(self.sql),
+        )
+        quoted_code = Literal(code.as_string(connection)).as_string(connection)
+        return f"DO {quoted_code}"
+
+    def _created_name(self) -> Token:
+        position = _AFTER_CONCURRENTLY
+        if self._words[position] == "IF" and self._words[position + 1] == "NOT":
+            position += len(("IF", "NOT", "EXISTS"))
+        return self._token_at(position)
+
+    def _table(self) -> str:
+        """Return the table's name as it is written, with its schema if it has one."""
+        first = self._words.find(("ON",)) + 1
+        if self._words[first] == "ONLY":
+            first += 1
+        has_schema = self._words[first + 1] == "."
+        last = first + 2 if has_schema else first
+        return self.sql[self._token_at(first).start : self._token_at(last).stop]
+
+    # DROP INDEX CONCURRENTLY [IF EXISTS] name
+
+    def plan_drop(self, cursor: psycopg.Cursor[Any]) -> DropPlan:
+        if self._words[1] != "INDEX" or self._words.has(("CASCADE", "RESTRICT", ",")):
+            return DropPlan(reason_to_lock=_NOT_PLAIN_DROP)
+        name = self._dropped_name()
+        found = cursor.execute(_SQL["index_to_drop"], (name,)).fetchone()
+        if found is None:  # the statement will fail or do nothing
+            return DropPlan()
+        schema, needs_lock = found
+        if needs_lock:
+            return DropPlan(reason_to_lock=_NOT_PLAIN_DROP)
+        return DropPlan(
+            rename_sql=f"ALTER INDEX {name} RENAME TO {self._temporary}",
+            drop_sql=f"DROP INDEX CONCURRENTLY IF EXISTS {schema}.{self._temporary}",
+        )
+
+    def _dropped_name(self) -> str:
+        """Return the index's name as it is written, with its schema if it has one."""
+        position = _AFTER_CONCURRENTLY
+        if self._words[position] == "IF":
+            position += len(("IF", "EXISTS"))
+        return self.sql[self._token_at(position).start :].rstrip("; \n")
+
+    def _token_at(self, position: int) -> Token:
+        """Return the token at this position, or the last one if the statement is incomplete."""
+        return self._words.tokens[min(position, len(self._words) - 1)]
 
 
-def _table_in(sql: str, words: Words) -> str:
-    """Return the name that follows ON [ONLY] in a CREATE INDEX, with its schema if it has one."""
-    first = words.find(("ON",)) + 1
-    if words[first] == "ONLY":
-        first += 1
-    last = first + 2 if words[first + 1] == "." else first
-    last = min(last, len(words) - 1)  # the statement may be incomplete
-    return sql[words.tokens[min(first, last)].start : words.tokens[last].stop]
+def _wait_for_builds(node: Settings, build: Build) -> dict[str, str]:
+    """Repeat the request until no node is still building the index. Returns each node's status."""
+    pause = MIN_PAUSE
+    while True:
+        statuses: dict[str, str] = ask(node, REQUEST, {"build": build, "everywhere": True}, timeout=ASK_TIMEOUT)
+        if BUILDING not in statuses.values():
+            return statuses
+        clock.sleep(pause)
+        pause = min(1.5 * pause, MAX_PAUSE)
+
+
+def _unfinished_indexes(connection: psycopg.Connection[Any]) -> list[str]:
+    return [name for (name,) in connection.execute(_SQL["unfinished_indexes"].encode()).fetchall()]
 
 
 def drop_unfinished(connection: psycopg.Connection[Any]) -> None:
     """Drop the indexes that no entry has adopted. Call this outside a transaction."""
-    for (name,) in connection.execute(_SQL["unfinished_indexes"].encode()).fetchall():
+    for name in _unfinished_indexes(connection):
         connection.execute(f"DROP INDEX IF EXISTS {name}".encode())
 
 
@@ -157,10 +194,12 @@ def retry_without_unfinished_indexes(applying: psycopg.Connection[Any], error: p
     If this host has an unfinished index, this drops it, closes the connection and raises an error, so that the entry is
     applied again.
     """
-    if applying.closed or isinstance(error, (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation)):
+    if applying.closed:
         return
+    if isinstance(error, (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation)):
+        return  # an unfinished index enforces no constraint
     with psycopg.Connection.connect(**parameters_of(applying), autocommit=True) as connection:
-        if not connection.execute(_SQL["unfinished_indexes"].encode()).rowcount:
+        if not _unfinished_indexes(connection):
             return
         applying.close()
         logger.warning(
