@@ -26,27 +26,48 @@ def check_unchanged_since(
     written: Iterable[str],
 ) -> None:
     """Raise Refused if a table that was read, the schema of one that was written, or a row changed after `base`."""
-    read_tables, by_table = list(read_tables), _by_table(rows)
-    changed = versions.may_have_changed({*read_tables, *by_table}, base)
-    reason = ""
-    conflicting: set[str] = set()
-    for name in filter(changed.__contains__, read_tables):
-        found = versions.table(name)
-        if max(found.changed, found.schema_changed) > base:
-            reason = reason or f"table {name}, which it read, changed after entry {base}"
-            conflicting.add(name)
-    for name in written if versions.positions().last_schema > base else ():
-        if versions.table(name).schema_changed > base:
-            reason = reason or f"the schema of table {name} changed after entry {base}"
-    for name, keys in by_table.items():
-        if name in changed and (newest := versions.newest_row(name, keys, base)) > base:
-            what = "many rows of" if versions.table(name).all_rows == newest else "a row that it read or wrote in"
-            reason = reason or f"{what} table {name} changed after entry {base}"
-            conflicting.add(name)
-    if reason:
-        refused = Refused(ApplyStatus.CONFLICT, reason)
-        refused.apply_result = refused.apply_result._replace(tables=tuple(sorted(conflicting)))
+    read_tables = list(read_tables)
+    keys_by_table = _by_table(rows)
+    candidates = versions.may_have_changed({*read_tables, *keys_by_table}, base)
+
+    reasons = []
+    conflicting_tables = set()
+    for name in read_tables:
+        if name in candidates and _has_table_changed(versions, name, base):
+            reasons.append(f"table {name}, which it read, changed after entry {base}")
+            conflicting_tables.add(name)
+    for name in _altered_since(versions, written, base):
+        reasons.append(f"the schema of table {name} changed after entry {base}")
+    for name, keys in keys_by_table.items():
+        if name in candidates and (reason := _describe_changed_rows(versions, name, keys, base)):
+            reasons.append(reason)
+            conflicting_tables.add(name)
+
+    if reasons:
+        refused = Refused(ApplyStatus.CONFLICT, reasons[0])
+        refused.apply_result = refused.apply_result._replace(tables=tuple(sorted(conflicting_tables)))
         raise refused
+
+
+def _has_table_changed(versions: Versions, name: str, base: int) -> bool:
+    found = versions.table(name)
+    return max(found.changed, found.schema_changed) > base
+
+
+def _altered_since(versions: Versions, tables: Iterable[str], base: int) -> list[str]:
+    if versions.positions().last_schema <= base:
+        return []
+    return [name for name in tables if versions.table(name).schema_changed > base]
+
+
+def _describe_changed_rows(versions: Versions, name: str, keys: list[tuple[Any, ...]], base: int) -> str:
+    """Return the reason for a conflict on these rows of a table, or "" if none of them has changed after `base`."""
+    newest = versions.newest_row(name, keys, base)
+    if newest <= base:
+        return ""
+    if newest == versions.table(name).all_rows:
+        return f"many rows of table {name} changed after entry {base}"
+    return f"a row that it read or wrote in table {name} changed after entry {base}"
 
 
 def check_keys_in_order(versions: Versions, origin: KeyOrigin, counter: Callable[[str], int]) -> None:

@@ -141,7 +141,10 @@ class TransactionEntry(BaseEntry):
 
     def _certify_rows(self) -> None:
         write_set, base = self.write_set, self.write_set.base
-        rows = [(write_set.tables[number][0], tuple(key)) for number, *key in write_set.read_rows]
+        rows = []  # those that the transaction has read, updated or deleted, as (table, key)
+        for number, *key in write_set.read_rows:
+            name, _ = write_set.tables[number]
+            rows.append((name, tuple(key)))
         for step in write_set.steps:
             if isinstance(step, (Updates, Deletes)):
                 table_schema = self._table_of(step.table)

@@ -132,22 +132,30 @@ class EntryChanges:
         existing = set(schema.table_names())
         altered = {each.table: each for each in self._write_set.altered}
         removed = self._differences.keys() - existing  # the entry wrote to these, and then renamed or dropped them
-        index = self._index
         for name in sorted(altered.keys() | removed):
-            table_schema, on_origin = rows.table_schema_of(name), altered.get(name)
-            fingerprint, unhashed = EMPTY, 0
-            if table_schema is not None:
-                fingerprint, unhashed = self._adopt_rows(rows, name, table_schema, on_origin)
-                if name in counters and table_schema.autoincrement and counter_of(cursor, name) < counters[name]:
-                    set_counter(cursor, name, counters[name])
-            if on_origin is not None and on_origin.sum not in (None, fingerprint):
+            on_origin = altered.get(name)
+            table_schema = rows.table_schema_of(name)
+            if table_schema is None:
+                adopted = _Fingerprint(EMPTY, unhashed=0)
+            else:
+                adopted = self._adopt_rows(rows, name, table_schema, on_origin)
+                if table_schema.autoincrement and name in counters:
+                    _restore_counter(cursor, name, counters[name])
+            if on_origin is not None and on_origin.sum not in (None, adopted.fingerprint):
                 self.unlike_origin.append(name)
-            self._new_fingerprints[name] = fingerprint
-            table_versions = TableVersions(
-                changed=index, schema_changed=index, all_rows=index, fingerprint=fingerprint, unhashed=unhashed
-            )
-            self._versions.set_table(name, table_versions)
-        self._versions.open().last_schema = index
+            self._record_altered(name, adopted)
+        self._versions.open().last_schema = self._index
+
+    def _record_altered(self, name: str, adopted: _Fingerprint) -> None:
+        self._new_fingerprints[name] = adopted.fingerprint
+        table_versions = TableVersions(
+            changed=self._index,
+            schema_changed=self._index,
+            all_rows=self._index,
+            fingerprint=adopted.fingerprint,
+            unhashed=adopted.unhashed,
+        )
+        self._versions.set_table(name, table_versions)
 
     def _adopt_rows(
         self, rows: TableRows, name: str, table_schema: SQLiteTable, on_origin: Altered | None
@@ -171,3 +179,8 @@ class EntryChanges:
         self._versions.end_entry(self._index)
         differences = {name: as_sum(difference) for name, difference in self._differences.items()}
         return encode_differences(differences | self._new_fingerprints), self.feed.finish(self._new_fingerprints)
+
+
+def _restore_counter(cursor: sqlite3.Cursor, table: str, counter_before: int) -> None:
+    if counter_of(cursor, table) < counter_before:
+        set_counter(cursor, table, counter_before)

@@ -51,19 +51,21 @@ class TableRows:
 
     def set_columns(self, table_schema: SQLiteTable, columns: Sequence[int], rows: Sequence[Sequence[Any]]) -> None:
         width = len(table_schema.key)
-        self._cursor().executemany(table_schema.update_by_key(columns), ([*row[width:], *row[:width]] for row in rows))
+        # Each row begins with its key, but the UPDATE takes the key last.
+        parameter_sets = ([*row[width:], *row[:width]] for row in rows)
+        self._cursor().executemany(table_schema.update_by_key(columns), parameter_sets)
 
     def replace(
         self, table_schema: SQLiteTable, removed: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
     ) -> None:
         """Update rows whose key remains, because deleting them could trigger foreign key actions."""
-        old = set(map(table_schema.key_of, removed))
-        new = set(map(table_schema.key_of, images))
-        everything = range(len(table_schema.columns))
+        key_of = table_schema.key_of
+        old_keys = set(map(key_of, removed))
+        new_keys = set(map(key_of, images))
+        updates = ([*image, *key_of(image)] for image in images if key_of(image) in old_keys)
+        inserts = (image for image in images if key_of(image) not in old_keys)
+        all_columns = range(len(table_schema.columns))
         cursor = self._cursor()
-        cursor.executemany(table_schema.delete_by_key(), old - new)
-        cursor.executemany(
-            table_schema.update_by_key(everything),
-            ([*image, *table_schema.key_of(image)] for image in images if table_schema.key_of(image) in old),
-        )
-        cursor.executemany(table_schema.insert(), (image for image in images if table_schema.key_of(image) not in old))
+        cursor.executemany(table_schema.delete_by_key(), old_keys - new_keys)
+        cursor.executemany(table_schema.update_by_key(all_columns), updates)
+        cursor.executemany(table_schema.insert(), inserts)

@@ -33,6 +33,9 @@ _ROW_VERSIONS: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_rows (name text NOT NULL, id bigint NOT NULL, changed bigint NOT NULL, "
     "PRIMARY KEY (name, id)) WITHOUT ROWID"
 )
+_TABLES_CHANGED_SINCE: Final = (
+    "SELECT name FROM {}raftlog_tables WHERE changed > ? OR schema_changed > ? OR all_rows > ? OR stored > ?"
+)
 
 
 class Versions(BaseVersions):
@@ -54,21 +57,24 @@ class Versions(BaseVersions):
         recent = self.positions()
         changed = {*recent.tables, *recent.rows, *self._due.tables}
         if not names <= changed:
-            columns = ("changed", "schema_changed", "all_rows", "stored")
-            is_newer = " OR ".join(f"{column} > ?" for column in columns)
-            rows = self._rows(f"SELECT name FROM {{}}raftlog_tables WHERE {is_newer}", *[base] * len(columns))
+            rows = self._rows(_TABLES_CHANGED_SINCE, base, base, base, base)
             changed.update(name for (name,) in rows)
         return names & changed
 
     def newest_row(self, name: str, keys: list[Key], base: int = 0) -> int:
         """Return the last entry after `base` that may have written any of these rows, or `base` if there is none."""
-        newer = [rows for rows in (self.positions().rows.get(name), self._due.rows.get(name)) if rows]
-        found = self.table(name)
-        newest = max(base, found.all_rows, found.schema_changed)
-        is_stored = found.stored > newest
-        for ids in ids_in_portions(keys) if newer or is_stored else ():
-            newest = max([newest, *(rows[each] for rows in newer for each in rows.keys() & ids)])
-            if ids and is_stored:
+        table_versions = self.table(name)
+        newest = max(base, table_versions.all_rows, table_versions.schema_changed)
+        # A row's version is among the recent ones, among those that are due to move to the checkpoint, or stored there.
+        in_memory = [rows for rows in (self.positions().rows.get(name), self._due.rows.get(name)) if rows]
+        checkpoint_has_newer = table_versions.stored > newest
+        if not in_memory and not checkpoint_has_newer:
+            return newest
+        for ids in ids_in_portions(keys):
+            for row_versions in in_memory:
+                for row_id in row_versions.keys() & ids:
+                    newest = max(newest, row_versions[row_id])
+            if ids and checkpoint_has_newer:
                 newest = max(newest, self._stored_row(name, sorted(ids)))
         return newest
 
@@ -91,14 +97,23 @@ class Versions(BaseVersions):
     def _move_to_checkpoint(self, recent: Recent, index: int) -> None:
         """Also start a new generation of row versions for each table whose current one is full."""
         for name in recent.tables.keys() | recent.rows.keys():
-            found, rows = self.table(name), recent.rows.get(name, {})
-            stored, count = max([found.stored, *rows.values()]), found.generation_rows + len(rows)
-            found = found._replace(stored=stored, generation_rows=count)
-            if count > GENERATION or not found.generation:  # a schema change resets it, and outdates all row versions
-                self._pruned[name] = floor = max(found.all_rows, found.generation)
-                found = found._replace(all_rows=floor, generation=index, generation_rows=0)
-            self._due.tables[name] = found
-            self._due.rows.setdefault(name, {}).update(rows)
+            row_versions = recent.rows.get(name, {})
+            table_versions = self.table(name)
+            table_versions = table_versions._replace(
+                stored=max([table_versions.stored, *row_versions.values()]),
+                generation_rows=table_versions.generation_rows + len(row_versions),
+            )
+            # A schema change resets the generation, and outdates all row versions.
+            if table_versions.generation_rows > GENERATION or not table_versions.generation:
+                table_versions = self._start_generation(name, table_versions, index)
+            self._due.tables[name] = table_versions
+            self._due.rows.setdefault(name, {}).update(row_versions)
+
+    def _start_generation(self, name: str, table_versions: TableVersions, index: int) -> TableVersions:
+        """Have the previous generation of row versions pruned, and raise `all_rows` to cover them."""
+        floor = max(table_versions.all_rows, table_versions.generation)
+        self._pruned[name] = floor
+        return table_versions._replace(all_rows=floor, generation=index, generation_rows=0)
 
     # Statements
 
@@ -114,8 +129,10 @@ class Versions(BaseVersions):
 
     def _store_checkpoint(self) -> None:
         super()._store_checkpoint()
-        due = self._due.rows
-        self._store("raftlog_rows", sorted((name, *row) for name, rows in due.items() for row in rows.items()))
+        rows: list[tuple[str, int, int]] = []
+        for name, row_versions in self._due.rows.items():
+            rows += [(name, row_id, version) for row_id, version in row_versions.items()]
+        self._store("raftlog_rows", sorted(rows))
         for name, floor in self._pruned.items():
             self._cursor.execute("DELETE FROM main.raftlog_rows WHERE name = ? AND changed <= ?", (name, floor))
 
@@ -141,12 +158,13 @@ class WrittenValues:
         if not table_schema.lookups or name in self._many:
             return
         ids = self.ids.setdefault(name, set())
-        for _, positions, _, prefix, first_id in table_schema.lookups:
-            for values in {tuple([image[position] for position in positions]) for image in images}:
+        for lookup in table_schema.lookups:
+            distinct_values = {tuple([image[position] for position in lookup.positions]) for image in images}
+            for values in distinct_values:
                 if len(values) == 1 and type(values[0]) is int:
-                    ids.add(offset(first_id, values[0]))
+                    ids.add(offset(lookup.first_id, values[0]))
                 elif None not in values:  # an equality never matches NULL
-                    ids |= ids_of([prefix + values])
+                    ids |= ids_of([lookup.prefix + values])
                 if len(ids) > MAX_VERSIONED_ROWS:
                     self._many.add(name)
                     self.ids[name] = ids_of([MANY_VALUES])
