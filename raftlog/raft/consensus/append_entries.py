@@ -193,7 +193,7 @@ def _build(
 def on_append_entries_response(state: ServerState, message: AppendEntriesResponse, now: float) -> None:
     """§5.3: "If successful: update nextIndex and matchIndex for follower. If AppendEntries fails because of log
     inconsistency: decrement nextIndex and retry" — by the follower's hint instead of by one."""
-    progress = heartbeats.progress_of_answer(state, message, now)
+    progress = heartbeats.process_response(state, message, now)
     if progress is None:
         return
     commit_index, frees_commits = state.commit_index, read_leases.receive_request(state, progress, message, now)

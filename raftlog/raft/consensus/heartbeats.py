@@ -65,8 +65,11 @@ def member(state: ServerState, peer: str) -> Server:
     return state.configuration.servers.get(peer) or state.as_leader.leaving[peer]
 
 
-def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: float) -> Progress | None:
-    """Process a response's term, round and follower state. Returns None if the response must be ignored."""
+def process_response(state: ServerState, message: HeartbeatResponse, now: float) -> Progress | None:
+    """Act on the fields that all responses share. This may end the term, count a lease promise or confirm reads.
+
+    Returns the sender's Progress, or None if the caller must ignore the rest of the response.
+    """
     if not has_recorded_incarnation(state, message.sender, message.incarnation):
         return None
     if message.term > state.current_term:
@@ -75,6 +78,13 @@ def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: floa
     progress = state.progress.get(message.sender)
     if message.term < state.current_term or progress is None or recovery.notice(state, progress, message, now):
         return None
+    _record_follower_state(state, progress, message, now)
+    _count_acknowledgement(state, progress, message, now)
+    return progress
+
+
+def _record_follower_state(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> None:
+    """Record what the follower reports about its log, its clock and whether it may lead."""
     progress.last_log_index = message.last_log_index
     progress.applied_index = message.applied_index
     asked_at = progress.time_answer(message.round, now)
@@ -85,13 +95,16 @@ def progress_of_answer(state: ServerState, message: HeartbeatResponse, now: floa
         progress.may_lead, progress.ready_since = message.may_lead, now  # restarts the stabilization period
     if not message.may_lead and state.as_leader.transfer_to == message.sender:
         timeout_now.give_up_transfer(state, now, refused=True)
+
+
+def _count_acknowledgement(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> None:
+    """Count the response towards the leader's lease, and towards the quorum of its round, for which reads wait."""
     if isinstance(message, AppendEntriesResponse) and message.vote_hold > 0:
         count_promise(state, progress, message.round, message.vote_hold)
     if progress.acked_round < message.round <= state.as_leader.round:
         count_acknowledged_round(state, progress, message.round)
         reads.confirm_reads(state, now)
         forget_rounds_before(state, quorum_round(state))
-    return progress
 
 
 # The follower

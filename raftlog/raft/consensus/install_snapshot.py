@@ -62,7 +62,7 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
 
 def on_install_snapshot_response(state: ServerState, message: InstallSnapshotResponse, now: float) -> None:
     """Record a follower's progress. Once its log has the base, replication resumes."""
-    progress = heartbeats.progress_of_answer(state, message, now)
+    progress = heartbeats.process_response(state, message, now)
     if progress is None:
         return
     if progress.state is ProgressState.SNAPSHOT:
