@@ -81,6 +81,7 @@ class PrimaryReview(Component):
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
         self._supervisor = supervisor
+        self._failing_servers = supervisor.failing_servers
         self._ask = ask
         self._backoff = MoveBackoff()
         self._last_commit_seen_at = -inf  # when a survey last found a voter that can commit on this host's server
@@ -92,7 +93,7 @@ class PrimaryReview(Component):
 
     @property
     def _server_failure(self) -> str:
-        return self._state.reasons_not_to_lead["commits_fail"]
+        return self._failing_servers.reason_of(self._node_id)
 
     @request(REPORT_REQUEST)
     def _receive_report(self, arguments: dict[str, Any]) -> bool:
@@ -139,16 +140,16 @@ class PrimaryReview(Component):
         """
         primary = self._supervisor.primary
         survey = self._survey(self._state.raft.configuration.voters)
-        if primary is not None and not survey.can_serve(primary.node_id):
+        if primary is not None and primary.node_id != self._node_id and not survey.can_serve(primary.node_id):
             # A new leader may still be waiting for that primary's transactions, which may never finish.
-            self._supervisor.failing_epoch = primary.epoch
+            self._failing_servers.record(primary.node_id, survey.describe_failure(primary.node_id), primary.epoch)
         if survey.can_serve(self._node_id) or clock.monotonic() < self._backoff.allowed_at:
             return
         reason = survey.describe_failure(self._node_id)
         successor = self._state.call_locked(lambda raft, now: _hand_over(raft, now, survey, reason))
         if not successor:
             return
-        self._state.prefer_other_leader("commits_fail", reason)
+        self._failing_servers.record(self._node_id, reason)
         logger.warning(
             "%s hands over to %s, because %s. Fix that server; `manage.py raft status` shows when it works again",
             self._node_id,
@@ -168,11 +169,12 @@ class PrimaryReview(Component):
         """Make this node eligible to lead again once a majority can commit on its server and any delay has passed."""
         survey = self._survey([self._node_id])
         if not survey.can_serve(self._node_id):
-            self._state.prefer_other_leader("commits_fail", survey.describe_failure(self._node_id))
+            reason = survey.describe_failure(self._node_id)
         elif (seconds := self._ineligible_until - clock.monotonic()) > 0:
-            self._state.prefer_other_leader("commits_fail", f"its database server must work for {seconds:.0f} s more")
+            reason = f"its database server must work for {seconds:.0f} s more"
         else:
-            self._state.prefer_other_leader("commits_fail", "")
+            reason = ""
+        self._failing_servers.record(self._node_id, reason)
 
 
 def _hand_over(raft: Raft, now: float, survey: Survey, reason: str) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import psycopg
@@ -29,6 +29,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.running import marked_as_running
 from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -47,13 +48,47 @@ SERVER_TIMEOUT: Final = 5.0  # seconds in which this host's server must answer
 MAX_ABORTED: Final = 100  # transactions in one epoch. Every apply transaction writes their list
 
 
+class _Finding(NamedTuple):
+    reason: str
+    epoch: int | None  # in which the server was the primary, if that matters
+
+
+class FailingServers:
+    """The members on whose database server a survey has found that a majority cannot commit (rule: primary health).
+
+    While this host is among them, it is ineligible to lead. If the primary is among them, a new leader does not wait
+    for the primary's transactions. Only the `primary-review` thread changes the record, and each change is atomic.
+    """
+
+    def __init__(self, node_id: str, state: ConsensusState) -> None:
+        self._node_id = node_id
+        self._state = state
+        self._findings: dict[str, _Finding] = {}  # by node ID
+
+    def record(self, node_id: str, reason: str, epoch: int | None = None) -> None:
+        """Replace the finding about a member's server. The reason "" means that the server works again."""
+        self._findings[node_id] = _Finding(reason, epoch)
+        if node_id == self._node_id:
+            self._state.prefer_other_leader("commits_fail", reason)
+
+    def reason_of(self, node_id: str) -> str:
+        """Return why a member's server counts as failing, or ""."""
+        finding = self._findings.get(node_id)
+        return "" if finding is None else finding.reason
+
+    def has_failed(self, primary: Primary) -> bool:
+        """Return whether a server was found failing in this epoch. It may have been repaired since an earlier one."""
+        finding = self._findings.get(primary.node_id)
+        return finding is not None and finding.epoch == primary.epoch
+
+
 class PrimarySupervisor(Component):
-    """The `primary` thread owns all fields. Other threads read `primary` and set `failing_epoch` without a lock."""
+    """The `primary` thread owns all fields but `failing_servers`. Other threads read `primary` without a lock."""
 
     def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check
-        self.failing_epoch = 0  # the last epoch in which a survey found that a majority cannot commit (review.py)
+        self.failing_servers = FailingServers(settings.node_id, service.state)
         self._settings = settings
         self._service = service
         self._state = service.state
@@ -216,7 +251,7 @@ class PrimarySupervisor(Component):
             with suppress(RaftlogError, OSError):
                 is_drained = self._ask(primary.node_id, "drain_primary", {}, DRAIN_TIME + 1.0)
             # A primary on which commits fail may never finish its transactions, and nobody can write meanwhile.
-            is_drained |= primary.epoch == self.failing_epoch or now > self._ready_at + DRAIN_LIMIT
+            is_drained |= self.failing_servers.has_failed(primary) or now > self._ready_at + DRAIN_LIMIT
         self._drain_at = 0.0 if is_drained else clock.monotonic() + DRAIN_PAUSE
         return is_drained
 

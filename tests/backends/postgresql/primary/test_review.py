@@ -7,6 +7,7 @@ import pytest
 
 from raftlog.backends.postgresql.primary.health import REPORT_REQUEST
 from raftlog.backends.postgresql.primary.review import MoveBackoff, PrimaryReview, Survey, _hand_over
+from raftlog.backends.postgresql.primary.supervisor import FailingServers
 
 
 def moves_during(seconds, backoff=None, start=0):
@@ -71,3 +72,15 @@ def test_the_successor_is_the_eligible_voter_on_whose_server_the_most_can_commit
     raft.best_successor = lambda now, among: next((each for each in among if each in eligible), "")
     assert _hand_over(raft, 0.0, survey_of(a="a", b="abc", c="abcd", d="cd"), "why") == successor
     assert raft.transfer_leadership.called == bool(successor)
+
+
+def test_a_failing_server_counts_for_its_epoch_and_makes_only_its_own_host_ineligible():
+    state = Mock()
+    failing = FailingServers("a", state)
+    failing.record("b", "refused", epoch=7)
+    assert [failing.has_failed(Mock(node_id="b", epoch=epoch)) for epoch in (7, 8)] == [True, False]
+    state.prefer_other_leader.assert_not_called()
+    for reason in ("refused", ""):
+        failing.record("a", reason)
+        assert failing.reason_of("a") == reason
+        state.prefer_other_leader.assert_called_with("commits_fail", reason)
