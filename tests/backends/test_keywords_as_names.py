@@ -88,7 +88,8 @@ def test_on_postgresql():
     def facts_of(sql):
         info = describe(sql)
         misses_write = info.word in ("INSERT", "UPDATE", "DELETE") and not info.has_write
-        return info.kind, info.word, info.refusal, info.savepoint, info.inserts_into, misses_write
+        of_kind = [getattr(info, name, None) for name in ("savepoint", "inserts_into")]
+        return info.kind, info.word, info.refusal, of_kind, misses_write
 
     def is_valid(sql):
         return stock.pgconn.prepare(b"", sql.encode()).error_field(ord("C")) != b"42601"  # syntax_error

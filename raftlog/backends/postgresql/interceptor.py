@@ -32,7 +32,15 @@ from raftlog.backends.postgresql.execution import (
 from raftlog.backends.postgresql.execution.call import Call, Send, merge_parameters
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.session_effects import OUTLASTS_ROLLBACK, Effect
-from raftlog.backends.postgresql.sql.statements import StatementInfo, describe
+from raftlog.backends.postgresql.sql.statements import (
+    BeginInfo,
+    EndInfo,
+    SavepointInfo,
+    SchemaChangeInfo,
+    SeveralInfo,
+    StatementInfo,
+    describe,
+)
 from raftlog.backends.postgresql.transaction import stored_code
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.exceptions.database import NotReplicable
@@ -120,26 +128,25 @@ class StatementInterceptor:
     def _route(self, call: Call) -> None:
         transaction = self.transaction
         info = call.info
-        match info.kind:
-            case StatementKind.OTHER:
-                transaction_statements.reject(transaction, call)
-            case StatementKind.BEGIN:
-                self._begin(call)
-            case StatementKind.COMMIT | StatementKind.ROLLBACK:
-                transaction_statements.end(transaction, call)
-            case StatementKind.SEVERAL if info.has_control:
-                multi_statement.run(transaction, call, self.execute)
-            case StatementKind.SAVEPOINT | StatementKind.RELEASE | StatementKind.ROLLBACK_TO:
-                transaction_statements.run_savepoint_statement(transaction, call)
-            case _ if transaction.in_autocommit:
-                self._route_in_autocommit(call)
-            case _:
-                self._run_in_transaction(call)
+        if info.kind is StatementKind.OTHER:
+            transaction_statements.reject(transaction, call)
+        elif isinstance(info, BeginInfo):
+            self._begin(call, info.modes)
+        elif isinstance(info, EndInfo):
+            transaction_statements.end(transaction, call, chains=info.chains)
+        elif isinstance(info, SeveralInfo) and info.has_control:
+            multi_statement.run(transaction, call, self.execute)
+        elif isinstance(info, SavepointInfo):
+            transaction_statements.run_savepoint_statement(transaction, call, info.savepoint)
+        elif transaction.in_autocommit:
+            self._route_in_autocommit(call)
+        else:
+            self._run_in_transaction(call)
 
-    def _begin(self, call: Call) -> None:
+    def _begin(self, call: Call, modes: str) -> None:
         self.transaction.raise_if_dead()
         if self.transaction.in_autocommit:
-            transaction_statements.begin(self.transaction, call)
+            transaction_statements.begin(self.transaction, call, modes)
         else:  # inside a transaction, PostgreSQL only warns and sets the modes
             self._run_in_transaction(call.as_kind(StatementKind.SESSION))
 
@@ -147,7 +154,7 @@ class StatementInterceptor:
 
     def _route_in_autocommit(self, call: Call) -> None:
         info = call.info
-        if info.kind is StatementKind.SCHEMA and info.is_concurrent:
+        if isinstance(info, SchemaChangeInfo) and info.is_concurrent:
             concurrently.run(self.transaction, call, self._run_in_own_transaction)
         elif info.kind in no_transaction.KINDS and (session := self._session_without_transaction(info)):
             self._run_without_transaction(session, call)

@@ -26,6 +26,7 @@ from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.execution.call import NO_RESULT, Call, raise_if_not_captured
 from raftlog.backends.postgresql.sessions.aborting import abort_on_error
 from raftlog.backends.postgresql.sessions.session import Session
+from raftlog.backends.postgresql.sql.statements import WriteInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql import large_statements
 from raftlog.sql.conditions import Equal, analyse
@@ -46,8 +47,10 @@ def row_limit() -> str:
 def may_be_large(schema: Schema, call: Call) -> bool:
     """Return whether a statement may change many rows, and could be restarted if it does."""
     info = call.info
+    if not isinstance(info, WriteInfo) or not info.may_be_large:
+        return False
     # With server-side binding, the values have no text that means exactly the same.
-    if not info.may_be_large or call.is_many or not isinstance(call.cursor, psycopg.ClientCursor):
+    if call.is_many or not isinstance(call.cursor, psycopg.ClientCursor):
         return False
 
     if info.inserts_into is not None:  # a restart must not use up the values of a sequence

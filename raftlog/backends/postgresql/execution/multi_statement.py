@@ -11,7 +11,14 @@ from typing import Any, Protocol
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.execution import transaction_statements
 from raftlog.backends.postgresql.execution.call import Call, Send
-from raftlog.backends.postgresql.sql.statements import CONTROL, describe
+from raftlog.backends.postgresql.sql.statements import (
+    CONTROL,
+    EndInfo,
+    SavepointInfo,
+    SeveralInfo,
+    StatementInfo,
+    describe,
+)
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 
 
@@ -36,8 +43,9 @@ def run(transaction: Transaction, call: Call, execute: Execute) -> None:
         execute(part, None, call.cursor, send, is_many=call.is_many, is_part=True)
         row_counts.append(call.cursor.rowcount)
 
-    parts = describe(call.merged_sql()).parts
-    if call.info.has_control:
+    merged = describe(call.merged_sql())
+    parts = merged.parts if isinstance(merged, SeveralInfo) else ()
+    if isinstance(call.info, SeveralInfo) and call.info.has_control:
         transaction_statements.check_syntax(transaction, call)
         _run_with_implicit_transactions(transaction, parts, run_part)
     else:
@@ -65,7 +73,7 @@ def _run_with_implicit_transactions(
                 if transaction.in_autocommit:
                     transaction.ensure_open()
                     is_implicit = True
-            elif is_implicit and (info.chains or info.savepoint):
+            elif is_implicit and _needs_explicit_transaction(info):
                 transaction.rollback()  # so that PostgreSQL reports that it needs an explicit transaction
             run_part(part)
             if info.kind in CONTROL:
@@ -75,3 +83,7 @@ def _run_with_implicit_transactions(
     finally:
         if is_implicit:
             transaction.rollback()
+
+
+def _needs_explicit_transaction(info: StatementInfo) -> bool:
+    return isinstance(info, SavepointInfo) or (isinstance(info, EndInfo) and info.chains)

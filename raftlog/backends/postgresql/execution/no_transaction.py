@@ -21,7 +21,7 @@ from raftlog.backends.postgresql.sessions import catalog_cache
 from raftlog.backends.postgresql.sessions.router import Router
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect
-from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.backends.postgresql.sql.statements import ReadInfo, StatementInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.statements import StatementKind
 from raftlog.utils import staleness
@@ -36,7 +36,7 @@ def choose_session(transaction: Transaction, info: StatementInfo) -> Session | N
     """Return the session in which a statement can run without a transaction, or None if it needs one."""
     if Effect.UNLISTED in info.effects.flags:  # such state cannot be copied to the session in which transactions run
         return None
-    if info.kind is StatementKind.READ and info.word != "LOCK":
+    if isinstance(info, ReadInfo) and info.word != "LOCK":
         return transaction.local if _prepare_local_query(transaction, info) else None
 
     router = transaction.router
@@ -46,7 +46,7 @@ def choose_session(transaction: Transaction, info: StatementInfo) -> Session | N
     return router.last if router.is_pinned and not is_always_local else router.local
 
 
-def _prepare_local_query(transaction: Transaction, info: StatementInfo) -> bool:
+def _prepare_local_query(transaction: Transaction, info: ReadInfo) -> bool:
     """Wait until this host's copy is fresh enough for a query. Returns False if it must run on the primary."""
     if transaction.router.reads_on_primary or info.needs_primary:
         return False

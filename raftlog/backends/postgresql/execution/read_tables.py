@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.backends.postgresql.catalog.table_schema import IS_REPLICATED
 from raftlog.backends.postgresql.sessions.session import Session
-from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.backends.postgresql.sql.statements import ReadInfo
 from raftlog.client.freshness import marks_of_names
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.table_marks import EVERYTHING, mark_of
@@ -30,7 +30,7 @@ class _Names(NamedTuple):
 _names_by_version: dict[int, _Names] = {}  # by Lease.schema_version
 
 
-def marks_of_query(session: Session, info: StatementInfo, lease: Lease) -> int:
+def marks_of_query(session: Session, info: ReadInfo, lease: Lease) -> int:
     """Return the marks of a query that is about to run in this host's `session`, outside a transaction."""
     if info.has_indirect_names:
         return EVERYTHING

@@ -23,26 +23,25 @@ from raftlog.sql.statements import StatementKind
 _SHOW_MODES: Final = "SHOW transaction_isolation; SHOW transaction_read_only; SHOW transaction_deferrable"
 
 
-def begin(transaction: Transaction, call: Call) -> None:
+def begin(transaction: Transaction, call: Call, modes: str) -> None:
     """Begin on the server at once, because now() must return the time of this statement."""
-    transaction.ensure_open(modes=call.info.modes)
+    transaction.ensure_open(modes=modes)
     _leave_empty_result(transaction, call)
 
 
-def end(transaction: Transaction, call: Call) -> None:
+def end(transaction: Transaction, call: Call, *, chains: bool) -> None:
     """Run COMMIT or ROLLBACK, with or without AND CHAIN."""
-    info = call.info
-    if info.chains and transaction.in_autocommit:
+    if chains and transaction.in_autocommit:
         call.run_in(transaction.session)  # PostgreSQL reports that there is no transaction
     refuse_end_of_transaction()
 
-    commits = info.kind is StatementKind.COMMIT and transaction.session.status is not TransactionStatus.INERROR
-    modes = _modes_to_inherit(transaction, commits=commits) if info.chains else ""
+    commits = call.info.kind is StatementKind.COMMIT and transaction.session.status is not TransactionStatus.INERROR
+    modes = _modes_to_inherit(transaction, commits=commits) if chains else ""
     if commits:
         transaction.commit()
     else:
         transaction.rollback()
-    if info.chains:
+    if chains:
         # The modes of a chained transaction outlast its failure, unlike those of a BEGIN, so this one is chained too.
         transaction.ensure_open(modes=f"{modes}; COMMIT AND CHAIN")
     _leave_empty_result(transaction, call)
@@ -67,7 +66,7 @@ def _leave_empty_result(transaction: Transaction, call: Call) -> None:
     psycopg_internals.set_logged_query(call.cursor, call.sql.encode())
 
 
-def run_savepoint_statement(transaction: Transaction, call: Call) -> None:
+def run_savepoint_statement(transaction: Transaction, call: Call, savepoint: str) -> None:
     """Run SAVEPOINT, RELEASE or ROLLBACK TO."""
     kind = call.info.kind
     if transaction.state is State.DEAD and kind is not StatementKind.SAVEPOINT:
@@ -79,11 +78,11 @@ def run_savepoint_statement(transaction: Transaction, call: Call) -> None:
     current = transaction.current
     call.run_in(current.session)
     if kind is StatementKind.SAVEPOINT:
-        current.pending.add_savepoint(call.info.savepoint)
+        current.pending.add_savepoint(savepoint)
     elif kind is StatementKind.RELEASE:
-        current.pending.release(call.info.savepoint)
+        current.pending.release(savepoint)
     else:
-        current.pending.roll_back_to(call.info.savepoint)
+        current.pending.roll_back_to(savepoint)
         if current.altering is not None:
             current.session.schema.forget()
 

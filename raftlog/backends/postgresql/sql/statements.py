@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.backends.postgresql.sql import session_effects
@@ -95,45 +95,90 @@ _SERVER_OBJECTS: Final = ("DATABASE", "TABLESPACE", "ROLE", "USER", "GROUP", "SY
 _LARGE_OBJECTS: Final = ("LO_CREATE", "LO_CREAT", "LO_IMPORT", "LO_PUT", "LO_FROM_BYTEA", "LO_UNLINK", "LOWRITE")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StatementInfo:
-    """Describes a single SQL statement. For StatementKind.SEVERAL only `refusal` and the last two fields count."""
+    """Facts about any SQL statement. A kind of statement about which there is more to know has a subclass.
+
+    Most facts apply to all kinds, because even a query can lock, write, notify or change a setting. The subclass
+    follows from the text, and stays the same if Call.as_kind() has the statement handled as another kind.
+    """
 
     kind: StatementKind
     # The main keyword in uppercase. For WITH … INSERT it is INSERT.
     word: str = ""
     # The reason for rejecting it, or "" if it is allowed.
     refusal: str = ""
-    modes: str = ""  # what follows the keywords of a BEGIN
-    chains: bool = False  # a COMMIT or ROLLBACK with AND CHAIN
     runs_prepared: bool = False  # it contains the EXECUTE of a prepared statement
     needs_primary: bool = False  # its own text locks, writes, notifies or reads the clock
     may_pin: bool = False  # it may leave something in its session, or remove it
     prevents_prepare: bool = False  # PostgreSQL cannot prepare a transaction after it
-    may_be_large: bool = False  # see large_statements.may_be_large()
-    # The table of an INSERT, and the columns for which it has values.
-    inserts_into: tuple[str, frozenset[str]] | None = None
     names_in_values: bool = False  # it sets or reads a setting, perhaps with a name from its parameters
     may_change_settings: bool = False  # it may change a setting
-    sets_time_zone: bool = False  # it is the statement with which Django sets a connection's time zone
-    is_local: bool = False  # that setting ends with the transaction
     effects: SessionEffects = NO_EFFECTS  # of its own text
-    names_in_code: frozenset[str] = frozenset()  # like `words`, for the body of a DO
     names_read_only: bool = False  # it may read or set the transaction's access mode
     names_temporary: bool = False  # it may create a temporary object
     is_rewritten: bool = False  # see rewriting.py
     has_write: bool = False  # it has an INSERT, UPDATE, DELETE or MERGE, perhaps inside a query
-    is_concurrent: bool = False  # a schema statement with CONCURRENTLY
-    savepoint: str = ""  # the name in a SAVEPOINT, RELEASE or ROLLBACK TO, in quotes
     # All words and names outside of strings, as PostgreSQL writes names. Those of its tables are among them.
     words: frozenset[str] = frozenset()
-    relations: frozenset[str] = frozenset()  # those of a query's `words` that are in the place of a table
-    has_indirect_names: bool = False  # PostgreSQL may truncate or otherwise change a name, so that `words` lacks it
     # Names before a parenthesis, which may be functions, excluding the most common ones.
     calls: frozenset[str] = frozenset()
-    # The statements of a text of StatementKind.SEVERAL.
-    parts: tuple[str, ...] = ()
-    has_control: bool = False  # the kind of one of them is in CONTROL
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadInfo(StatementInfo):
+    relations: frozenset[str]  # those of `words` that are in the place of a table
+    has_indirect_names: bool  # PostgreSQL may truncate or otherwise change a name, so that `words` lacks it
+    sets_time_zone: bool  # it is the statement with which Django sets a connection's time zone
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WriteInfo(StatementInfo):
+    may_be_large: bool  # see large_statements.may_be_large()
+    # The table of an INSERT, and the columns for which it has values.
+    inserts_into: tuple[str, frozenset[str]] | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SchemaChangeInfo(StatementInfo):
+    is_concurrent: bool  # it has CONCURRENTLY
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DoInfo(StatementInfo):
+    names_in_code: frozenset[str]  # like `words`, for its body
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetInfo(StatementInfo):
+    is_local: bool  # the setting ends with the transaction
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BeginInfo(StatementInfo):
+    modes: str  # what follows its keywords
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EndInfo(StatementInfo):
+    """A COMMIT or ROLLBACK."""
+
+    chains: bool  # it has AND CHAIN
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavepointInfo(StatementInfo):
+    """A SAVEPOINT, RELEASE or ROLLBACK TO."""
+
+    savepoint: str  # its name, in quotes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SeveralInfo(StatementInfo):
+    """A text of several statements. Each is described when it runs, so only `refusal` here covers them all."""
+
+    parts: tuple[str, ...]
+    has_control: bool  # the kind of one of them is in CONTROL
 
 
 def describe(sql: str) -> StatementInfo:
@@ -148,52 +193,77 @@ def _describe(sql: str) -> StatementInfo:
         return _several(parts)
     while tokens and tokens[0].text == ";":  # empty statements
         del tokens[0]
+    return _describe_single(sql, tokens)
+
+
+def _describe_single(sql: str, tokens: list[Token]) -> StatementInfo:
     words = Words(tokens)
     word = words[words.main_keyword()]
-    refusal = _refusal(word, words)
+    kind = _kind(word, words)
     names = {
         position: token.text.lower() if token.kind == TokenKind.WORD else token.text
         for position, token in enumerate(tokens)
         if token.kind in (TokenKind.WORD, TokenKind.NAME)
     }
-    kind = _kind(word, words)
+    common = _common_fields(kind, word, words, names)
+    match kind:
+        case StatementKind.READ:
+            return ReadInfo(
+                **common,
+                relations=frozenset(names.get(position, "?") for position in relation_positions(words)),
+                has_indirect_names=any(_is_indirect(sql, tokens[position]) for position in names),
+                sets_time_zone=sql == _SET_TIME_ZONE,
+            )
+        case StatementKind.WRITE:
+            return WriteInfo(
+                **common,
+                may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
+                inserts_into=words.insert_target() if word == "INSERT" else None,
+            )
+        case StatementKind.SCHEMA:
+            return SchemaChangeInfo(**common, is_concurrent=_concurrently(words) >= 0)
+        case StatementKind.CODE if word == "DO":
+            return DoInfo(**common, names_in_code=frozenset(session_effects.names_in(sql)))
+        case StatementKind.SESSION if word == "SET":
+            return SetInfo(**common, is_local=words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"))
+        case StatementKind.BEGIN:
+            return BeginInfo(**common, modes=_modes(words))
+        case StatementKind.COMMIT | StatementKind.ROLLBACK:
+            return EndInfo(**common, chains=words.has(("AND",), ("CHAIN",)))
+        case StatementKind.SAVEPOINT | StatementKind.RELEASE | StatementKind.ROLLBACK_TO:
+            return SavepointInfo(**common, savepoint=_last_name(sql, words))
+        case _:
+            return StatementInfo(**common)
+
+
+def _common_fields(kind: StatementKind, word: str, words: Words, names: dict[int, str]) -> dict[str, Any]:
+    """Return the fields of StatementInfo itself. `names` are the statement's words and names, by position."""
+    refusal = _refusal(word, words)
     is_notifying = kind is not StatementKind.SCHEMA and is_rewritten(words)
+    needs_primary = is_notifying or word in _PINNING or words.has(("FOR",), _LOCKS) or words.has(_WRITES + _CLOCKS)
     is_definition = kind is StatementKind.SCHEMA and not (word == "SELECT" or words.has(("TABLE",)))
     effects = NO_EFFECTS if is_definition else session_effects.of_statement(words)
     calls_set_config = words.has(("SET_CONFIG",), ("(",))
-    return StatementInfo(
-        kind=kind,
-        word=word,
-        refusal=f"{word} is refused: {refusal}" if refusal else "",
-        modes=_modes(words) if kind is StatementKind.BEGIN else "",
-        chains=kind in _GRAMMAR and words.has(("AND",), ("CHAIN",)),
-        runs_prepared=_runs_prepared(word, words),
-        needs_primary=is_notifying or word in _PINNING or words.has(("FOR",), _LOCKS) or words.has(_WRITES + _CLOCKS),
-        may_pin=word in _PINNING or any("advisory" in name and "xact" not in name for name in names.values()),
-        prevents_prepare=words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
-        may_be_large=may_be_large(words) and not words.has(("NEXTVAL", "SETVAL", "SET_CONFIG")),
-        inserts_into=words.insert_target() if word == "INSERT" else None,
-        names_in_values=_may_name_setting_in_parameter(words),
-        may_change_settings=kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
-        sets_time_zone=sql == _SET_TIME_ZONE,
-        effects=effects,
-        names_in_code=frozenset(session_effects.names_in(sql) if word == "DO" else ()),
-        is_local=word == "SET" and words[1] in ("LOCAL", "CONSTRAINTS", "TRANSACTION"),
-        names_read_only=_names_access_mode(word, words),
-        names_temporary=not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
-        is_rewritten=is_notifying,
-        has_write=_has_write(words),
-        is_concurrent=_concurrently(words) >= 0,
-        savepoint=_last_name(sql, words) if kind in _SAVEPOINTS else "",
-        words=frozenset(names.values()),
-        relations=frozenset(
-            names.get(at, "?") for at in (relation_positions(words) if kind is StatementKind.READ else ())
-        ),
-        has_indirect_names=any(_is_indirect(sql, tokens[position]) for position in names),
-        calls=frozenset(
+    return {
+        "kind": kind,
+        "word": word,
+        "refusal": f"{word} is refused: {refusal}" if refusal else "",
+        "runs_prepared": _runs_prepared(word, words),
+        "needs_primary": needs_primary,
+        "may_pin": word in _PINNING or any("advisory" in name and "xact" not in name for name in names.values()),
+        "prevents_prepare": words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
+        "names_in_values": _may_name_setting_in_parameter(words),
+        "may_change_settings": kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
+        "effects": effects,
+        "names_read_only": _names_access_mode(word, words),
+        "names_temporary": not {"temp", "temporary", "pg_temp"}.isdisjoint(names.values()),
+        "is_rewritten": is_notifying,
+        "has_write": _has_write(words),
+        "words": frozenset(names.values()),
+        "calls": frozenset(
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
         ),
-    )
+    }
 
 
 def _has_write(words: Words) -> bool:
@@ -223,11 +293,11 @@ def _is_indirect(sql: str, name: Token) -> bool:
     return has_escapes or not name.text.isascii() or len(name.text) > MAX_NAME_BYTES
 
 
-def _several(parts: tuple[str, ...]) -> StatementInfo:
+def _several(parts: tuple[str, ...]) -> SeveralInfo:
     found = [describe(part) for part in parts]
     refusal = next((info.refusal for info in found if info.refusal), "")
     has_control = any(info.kind in CONTROL for info in found)
-    return StatementInfo(StatementKind.SEVERAL, refusal=refusal, parts=parts, has_control=has_control)
+    return SeveralInfo(kind=StatementKind.SEVERAL, refusal=refusal, parts=parts, has_control=has_control)
 
 
 def _kind(word: str, words: Words) -> StatementKind:

@@ -13,7 +13,7 @@ from raftlog.backends.postgresql.catalog import settings
 from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.sessions.router import Begun, Router
 from raftlog.backends.postgresql.sql.session_effects import LISTED, NO_EFFECTS, Effect, SessionEffects, combine
-from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.backends.postgresql.sql.statements import DoInfo, SetInfo, StatementInfo
 from raftlog.backends.postgresql.transaction.pending import PendingActions
 from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
 from raftlog.sql.statements import StatementKind
@@ -99,7 +99,8 @@ class CurrentTransaction:
         effects.may_pin |= info.may_pin
         effects.prevents_prepare |= info.prevents_prepare
         effects.has_advisory_lock |= any("advisory_xact" in name for name in info.calls)
-        effects.may_change_settings |= info.may_change_settings and not info.is_local
+        is_local = isinstance(info, SetInfo) and info.is_local
+        effects.may_change_settings |= info.may_change_settings and not is_local
         effects.has_local_settings |= info.may_change_settings
         self.note_session_effects(info.effects)
         if info.kind is StatementKind.SCHEMA or info.word == "TRUNCATE" or "setval" in info.calls:
@@ -117,8 +118,10 @@ class CurrentTransaction:
         if info.kind is not StatementKind.SCHEMA:
             if _is_plain_query(info):  # it fires no triggers
                 names_of_code = info.calls | (info.words & schema.views())
-            else:
+            elif isinstance(info, DoInfo):
                 names_of_code = info.words | info.names_in_code
+            else:
+                names_of_code = info.words
             self.note_session_effects(schema.session_effects(names_of_code))
         self.effects.may_write |= not _is_plain_query(info) or schema.needs_primary(info.words, info.calls)
 
